@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class PutArtifactChunk(_message.Message):
-    __slots__ = ("name", "total_bytes", "digest", "data", "offset", "crc32c", "request_id", "kind", "versioned", "keep")
+    __slots__ = ("name", "total_bytes", "digest", "data", "offset", "crc32c", "request_id", "kind", "versioned", "keep", "job_id")
     NAME_FIELD_NUMBER: _ClassVar[int]
     TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
@@ -18,6 +18,7 @@ class PutArtifactChunk(_message.Message):
     KIND_FIELD_NUMBER: _ClassVar[int]
     VERSIONED_FIELD_NUMBER: _ClassVar[int]
     KEEP_FIELD_NUMBER: _ClassVar[int]
+    JOB_ID_FIELD_NUMBER: _ClassVar[int]
     name: str
     total_bytes: int
     digest: bytes
@@ -28,7 +29,8 @@ class PutArtifactChunk(_message.Message):
     kind: str
     versioned: bool
     keep: int
-    def __init__(self, name: _Optional[str] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., request_id: _Optional[str] = ..., kind: _Optional[str] = ..., versioned: bool = ..., keep: _Optional[int] = ...) -> None: ...
+    job_id: str
+    def __init__(self, name: _Optional[str] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., request_id: _Optional[str] = ..., kind: _Optional[str] = ..., versioned: bool = ..., keep: _Optional[int] = ..., job_id: _Optional[str] = ...) -> None: ...
 
 class PutArtifactResponse(_message.Message):
     __slots__ = ("artifact_id", "digest", "existing", "version")

@@ -18,6 +18,15 @@ class JobPhase(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     JOB_CANCELLED: _ClassVar[JobPhase]
     JOB_PAUSED: _ClassVar[JobPhase]
     JOB_REJECTED: _ClassVar[JobPhase]
+    JOB_STORING: _ClassVar[JobPhase]
+
+class FindingKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    FINDING_MISMATCH: _ClassVar[FindingKind]
+    FINDING_IRREPRODUCIBLE: _ClassVar[FindingKind]
+    FINDING_FAULTY_NODE: _ClassVar[FindingKind]
+    FINDING_NONDETERMINISTIC: _ClassVar[FindingKind]
+    FINDING_UNDECIDED: _ClassVar[FindingKind]
 JOB_INIT: JobPhase
 JOB_RUNNING: JobPhase
 JOB_COMPLETED: JobPhase
@@ -25,6 +34,12 @@ JOB_FAILED: JobPhase
 JOB_CANCELLED: JobPhase
 JOB_PAUSED: JobPhase
 JOB_REJECTED: JobPhase
+JOB_STORING: JobPhase
+FINDING_MISMATCH: FindingKind
+FINDING_IRREPRODUCIBLE: FindingKind
+FINDING_FAULTY_NODE: FindingKind
+FINDING_NONDETERMINISTIC: FindingKind
+FINDING_UNDECIDED: FindingKind
 
 class TrainSpec(_message.Message):
     __slots__ = ("shards", "trainers", "rounds", "quorum", "seed", "verify", "platform", "openblas_coretype", "retain_rounds", "initial_model", "optimizer", "combine", "norm_limit", "private", "aggregators", "processes", "origin", "keep_bytes", "tolerance", "sites", "min_contributions", "round_deadline_ms", "extensions_max", "on_shortfall")
@@ -147,7 +162,7 @@ class SweepParameter(_message.Message):
     def __init__(self, name: _Optional[str] = ..., values: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Job(_message.Message):
-    __slots__ = ("job_id", "spec", "phase", "reason", "created_at_ms", "finished_at_ms", "rounds_committed", "model_version", "model_digest", "model_artifact", "optimizer_state_artifact", "optimizer", "result_json", "metrics_json", "accepted", "duplicates", "stale", "rejected", "mismatches", "compared", "task_ids", "revision", "ledger_hash", "has_model", "principal", "gang_generation", "gang_user_failures", "gang_infrastructure_failures", "elements", "combine", "quarantined_nodes", "rounds_by_deadline", "extensions", "last_round_times", "total_round_times", "stopped", "lineage", "first_round", "kept_rounds", "within_tolerance", "largest_distance", "skipped", "pins", "rounds_by_absence", "awaits_outputs", "waiting_task")
+    __slots__ = ("job_id", "spec", "phase", "reason", "created_at_ms", "finished_at_ms", "rounds_committed", "model_version", "model_digest", "model_artifact", "optimizer_state_artifact", "optimizer", "result_json", "metrics_json", "accepted", "duplicates", "stale", "rejected", "mismatches", "compared", "task_ids", "revision", "ledger_hash", "has_model", "principal", "gang_generation", "gang_user_failures", "gang_infrastructure_failures", "elements", "combine", "quarantined_nodes", "rounds_by_deadline", "extensions", "last_round_times", "total_round_times", "stopped", "lineage", "first_round", "kept_rounds", "within_tolerance", "largest_distance", "skipped", "pins", "rounds_by_absence", "outputs", "faulty_nodes", "waiting_task", "status")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     SPEC_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
@@ -192,8 +207,10 @@ class Job(_message.Message):
     SKIPPED_FIELD_NUMBER: _ClassVar[int]
     PINS_FIELD_NUMBER: _ClassVar[int]
     ROUNDS_BY_ABSENCE_FIELD_NUMBER: _ClassVar[int]
-    AWAITS_OUTPUTS_FIELD_NUMBER: _ClassVar[int]
+    OUTPUTS_FIELD_NUMBER: _ClassVar[int]
+    FAULTY_NODES_FIELD_NUMBER: _ClassVar[int]
     WAITING_TASK_FIELD_NUMBER: _ClassVar[int]
+    STATUS_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     spec: JobSpec
     phase: JobPhase
@@ -238,9 +255,11 @@ class Job(_message.Message):
     skipped: int
     pins: _containers.RepeatedCompositeFieldContainer[_types_pb2.Label]
     rounds_by_absence: int
-    awaits_outputs: bool
+    outputs: _containers.RepeatedScalarFieldContainer[str]
+    faulty_nodes: _containers.RepeatedScalarFieldContainer[str]
     waiting_task: str
-    def __init__(self, job_id: _Optional[str] = ..., spec: _Optional[_Union[JobSpec, _Mapping]] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., reason: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., model_artifact: _Optional[str] = ..., optimizer_state_artifact: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., result_json: _Optional[str] = ..., metrics_json: _Optional[str] = ..., accepted: _Optional[int] = ..., duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., task_ids: _Optional[_Iterable[str]] = ..., revision: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., has_model: bool = ..., principal: _Optional[str] = ..., gang_generation: _Optional[int] = ..., gang_user_failures: _Optional[int] = ..., gang_infrastructure_failures: _Optional[int] = ..., elements: _Optional[_Union[ElementCounts, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., quarantined_nodes: _Optional[_Iterable[str]] = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ..., last_round_times: _Optional[_Union[RoundTimes, _Mapping]] = ..., total_round_times: _Optional[_Union[RoundTimes, _Mapping]] = ..., stopped: bool = ..., lineage: _Optional[_Iterable[str]] = ..., first_round: _Optional[int] = ..., kept_rounds: _Optional[_Iterable[int]] = ..., within_tolerance: _Optional[int] = ..., largest_distance: _Optional[float] = ..., skipped: _Optional[int] = ..., pins: _Optional[_Iterable[_Union[_types_pb2.Label, _Mapping]]] = ..., rounds_by_absence: _Optional[int] = ..., awaits_outputs: bool = ..., waiting_task: _Optional[str] = ...) -> None: ...
+    status: str
+    def __init__(self, job_id: _Optional[str] = ..., spec: _Optional[_Union[JobSpec, _Mapping]] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., reason: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., model_artifact: _Optional[str] = ..., optimizer_state_artifact: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., result_json: _Optional[str] = ..., metrics_json: _Optional[str] = ..., accepted: _Optional[int] = ..., duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., task_ids: _Optional[_Iterable[str]] = ..., revision: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., has_model: bool = ..., principal: _Optional[str] = ..., gang_generation: _Optional[int] = ..., gang_user_failures: _Optional[int] = ..., gang_infrastructure_failures: _Optional[int] = ..., elements: _Optional[_Union[ElementCounts, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., quarantined_nodes: _Optional[_Iterable[str]] = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ..., last_round_times: _Optional[_Union[RoundTimes, _Mapping]] = ..., total_round_times: _Optional[_Union[RoundTimes, _Mapping]] = ..., stopped: bool = ..., lineage: _Optional[_Iterable[str]] = ..., first_round: _Optional[int] = ..., kept_rounds: _Optional[_Iterable[int]] = ..., within_tolerance: _Optional[int] = ..., largest_distance: _Optional[float] = ..., skipped: _Optional[int] = ..., pins: _Optional[_Iterable[_Union[_types_pb2.Label, _Mapping]]] = ..., rounds_by_absence: _Optional[int] = ..., outputs: _Optional[_Iterable[str]] = ..., faulty_nodes: _Optional[_Iterable[str]] = ..., waiting_task: _Optional[str] = ..., status: _Optional[str] = ...) -> None: ...
 
 class RoundTimes(_message.Message):
     __slots__ = ("computing_ms", "sending_ms", "waiting_ms", "summing_ms", "storing_ms")
@@ -575,7 +594,7 @@ class Contribution(_message.Message):
     def __init__(self, round: _Optional[int] = ..., shard: _Optional[int] = ..., node_id: _Optional[str] = ..., task_id: _Optional[str] = ..., attempt: _Optional[int] = ..., digest: _Optional[bytes] = ..., weight: _Optional[float] = ..., artifact: _Optional[str] = ..., outcome: _Optional[str] = ..., reason: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ...) -> None: ...
 
 class AuditJobResponse(_message.Message):
-    __slots__ = ("job_id", "phase", "rounds_committed", "expected", "accepted", "lost", "duplicated", "refused_duplicates", "stale", "rejected", "mismatches", "compared", "reproducible", "reproducible_reason", "model_digest", "model_version", "ledger_hash", "ledger_hash_verified", "verified_from_round", "contributions", "retained_from_round", "is_train_job", "rounds_by_deadline", "extensions", "shard_rounds", "rows", "lineage", "within_tolerance", "skipped", "environments", "rounds_by_absence")
+    __slots__ = ("job_id", "phase", "rounds_committed", "expected", "accepted", "lost", "duplicated", "refused_duplicates", "stale", "rejected", "mismatches", "compared", "reproducible", "reproducible_reason", "model_digest", "model_version", "ledger_hash", "ledger_hash_verified", "verified_from_round", "contributions", "retained_from_round", "is_train_job", "rounds_by_deadline", "extensions", "shard_rounds", "rows", "lineage", "within_tolerance", "skipped", "environments", "rounds_by_absence", "created_at_ms", "kept_rounds", "findings")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
     ROUNDS_COMMITTED_FIELD_NUMBER: _ClassVar[int]
@@ -607,6 +626,9 @@ class AuditJobResponse(_message.Message):
     SKIPPED_FIELD_NUMBER: _ClassVar[int]
     ENVIRONMENTS_FIELD_NUMBER: _ClassVar[int]
     ROUNDS_BY_ABSENCE_FIELD_NUMBER: _ClassVar[int]
+    CREATED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    KEPT_ROUNDS_FIELD_NUMBER: _ClassVar[int]
+    FINDINGS_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     phase: JobPhase
     rounds_committed: int
@@ -638,7 +660,94 @@ class AuditJobResponse(_message.Message):
     skipped: int
     environments: _containers.RepeatedScalarFieldContainer[str]
     rounds_by_absence: int
-    def __init__(self, job_id: _Optional[str] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., rounds_committed: _Optional[int] = ..., expected: _Optional[int] = ..., accepted: _Optional[int] = ..., lost: _Optional[int] = ..., duplicated: _Optional[int] = ..., refused_duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., reproducible: _Optional[str] = ..., reproducible_reason: _Optional[str] = ..., model_digest: _Optional[bytes] = ..., model_version: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., ledger_hash_verified: bool = ..., verified_from_round: _Optional[int] = ..., contributions: _Optional[_Iterable[_Union[Contribution, _Mapping]]] = ..., retained_from_round: _Optional[int] = ..., is_train_job: bool = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ..., shard_rounds: _Optional[_Iterable[int]] = ..., rows: _Optional[_Union[RowAudit, _Mapping]] = ..., lineage: _Optional[_Iterable[str]] = ..., within_tolerance: _Optional[int] = ..., skipped: _Optional[int] = ..., environments: _Optional[_Iterable[str]] = ..., rounds_by_absence: _Optional[int] = ...) -> None: ...
+    created_at_ms: int
+    kept_rounds: _containers.RepeatedScalarFieldContainer[int]
+    findings: _containers.RepeatedCompositeFieldContainer[Finding]
+    def __init__(self, job_id: _Optional[str] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., rounds_committed: _Optional[int] = ..., expected: _Optional[int] = ..., accepted: _Optional[int] = ..., lost: _Optional[int] = ..., duplicated: _Optional[int] = ..., refused_duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., reproducible: _Optional[str] = ..., reproducible_reason: _Optional[str] = ..., model_digest: _Optional[bytes] = ..., model_version: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., ledger_hash_verified: bool = ..., verified_from_round: _Optional[int] = ..., contributions: _Optional[_Iterable[_Union[Contribution, _Mapping]]] = ..., retained_from_round: _Optional[int] = ..., is_train_job: bool = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ..., shard_rounds: _Optional[_Iterable[int]] = ..., rows: _Optional[_Union[RowAudit, _Mapping]] = ..., lineage: _Optional[_Iterable[str]] = ..., within_tolerance: _Optional[int] = ..., skipped: _Optional[int] = ..., environments: _Optional[_Iterable[str]] = ..., rounds_by_absence: _Optional[int] = ..., created_at_ms: _Optional[int] = ..., kept_rounds: _Optional[_Iterable[int]] = ..., findings: _Optional[_Iterable[_Union[Finding, _Mapping]]] = ...) -> None: ...
+
+class Finding(_message.Message):
+    __slots__ = ("kind", "round", "text", "node_id", "is_in_model")
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    ROUND_FIELD_NUMBER: _ClassVar[int]
+    TEXT_FIELD_NUMBER: _ClassVar[int]
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    IS_IN_MODEL_FIELD_NUMBER: _ClassVar[int]
+    kind: FindingKind
+    round: int
+    text: str
+    node_id: str
+    is_in_model: bool
+    def __init__(self, kind: _Optional[_Union[FindingKind, str]] = ..., round: _Optional[int] = ..., text: _Optional[str] = ..., node_id: _Optional[str] = ..., is_in_model: bool = ...) -> None: ...
+
+class JobLedgerRequest(_message.Message):
+    __slots__ = ("job_id", "from_round")
+    JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    FROM_ROUND_FIELD_NUMBER: _ClassVar[int]
+    job_id: str
+    from_round: int
+    def __init__(self, job_id: _Optional[str] = ..., from_round: _Optional[int] = ...) -> None: ...
+
+class JobLedgerResponse(_message.Message):
+    __slots__ = ("rounds", "artifact", "end_round")
+    ROUNDS_FIELD_NUMBER: _ClassVar[int]
+    ARTIFACT_FIELD_NUMBER: _ClassVar[int]
+    END_ROUND_FIELD_NUMBER: _ClassVar[int]
+    rounds: _containers.RepeatedCompositeFieldContainer[LedgerRound]
+    artifact: str
+    end_round: int
+    def __init__(self, rounds: _Optional[_Iterable[_Union[LedgerRound, _Mapping]]] = ..., artifact: _Optional[str] = ..., end_round: _Optional[int] = ...) -> None: ...
+
+class LedgerRounds(_message.Message):
+    __slots__ = ("rounds",)
+    ROUNDS_FIELD_NUMBER: _ClassVar[int]
+    rounds: _containers.RepeatedCompositeFieldContainer[LedgerRound]
+    def __init__(self, rounds: _Optional[_Iterable[_Union[LedgerRound, _Mapping]]] = ...) -> None: ...
+
+class LedgerRound(_message.Message):
+    __slots__ = ("round", "job_id", "job_created_at_ms", "input_model_digest", "input_optimizer_state_digest", "bundle_digest", "optimizer", "combine", "entries", "expected", "model_digest", "chain_hash")
+    ROUND_FIELD_NUMBER: _ClassVar[int]
+    JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    JOB_CREATED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    INPUT_MODEL_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    INPUT_OPTIMIZER_STATE_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    BUNDLE_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    OPTIMIZER_FIELD_NUMBER: _ClassVar[int]
+    COMBINE_FIELD_NUMBER: _ClassVar[int]
+    ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    EXPECTED_FIELD_NUMBER: _ClassVar[int]
+    MODEL_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    CHAIN_HASH_FIELD_NUMBER: _ClassVar[int]
+    round: int
+    job_id: str
+    job_created_at_ms: int
+    input_model_digest: bytes
+    input_optimizer_state_digest: bytes
+    bundle_digest: bytes
+    optimizer: _ml_pb2.Optimizer
+    combine: _ml_pb2.Combine
+    entries: _containers.RepeatedCompositeFieldContainer[LedgerEntry]
+    expected: int
+    model_digest: bytes
+    chain_hash: bytes
+    def __init__(self, round: _Optional[int] = ..., job_id: _Optional[str] = ..., job_created_at_ms: _Optional[int] = ..., input_model_digest: _Optional[bytes] = ..., input_optimizer_state_digest: _Optional[bytes] = ..., bundle_digest: _Optional[bytes] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[LedgerEntry, _Mapping]]] = ..., expected: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., chain_hash: _Optional[bytes] = ...) -> None: ...
+
+class LedgerEntry(_message.Message):
+    __slots__ = ("shard", "node_id", "digest", "weight_bits", "rows", "loss", "norm")
+    SHARD_FIELD_NUMBER: _ClassVar[int]
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    DIGEST_FIELD_NUMBER: _ClassVar[int]
+    WEIGHT_BITS_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    LOSS_FIELD_NUMBER: _ClassVar[int]
+    NORM_FIELD_NUMBER: _ClassVar[int]
+    shard: int
+    node_id: str
+    digest: bytes
+    weight_bits: int
+    rows: _types_pb2.RowSpan
+    loss: str
+    norm: float
+    def __init__(self, shard: _Optional[int] = ..., node_id: _Optional[str] = ..., digest: _Optional[bytes] = ..., weight_bits: _Optional[int] = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., loss: _Optional[str] = ..., norm: _Optional[float] = ...) -> None: ...
 
 class RowAudit(_message.Message):
     __slots__ = ("total", "epochs", "fault", "counts_batches")

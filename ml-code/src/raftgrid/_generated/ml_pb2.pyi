@@ -147,7 +147,7 @@ class SlicePort(_message.Message):
     def __init__(self, address: _Optional[str] = ..., certificate: _Optional[str] = ..., token: _Optional[str] = ...) -> None: ...
 
 class Ack(_message.Message):
-    __slots__ = ("success", "outcome", "reason", "position", "resume_offset", "failure", "next", "digest")
+    __slots__ = ("success", "outcome", "reason", "position", "resume_offset", "failure", "next", "digest", "ledger_head")
     SUCCESS_FIELD_NUMBER: _ClassVar[int]
     OUTCOME_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
@@ -156,6 +156,7 @@ class Ack(_message.Message):
     FAILURE_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
+    LEDGER_HEAD_FIELD_NUMBER: _ClassVar[int]
     success: bool
     outcome: AckOutcome
     reason: str
@@ -164,7 +165,18 @@ class Ack(_message.Message):
     failure: _types_pb2.FailureReason
     next: NextShardsResponse
     digest: bytes
-    def __init__(self, success: bool = ..., outcome: _Optional[_Union[AckOutcome, str]] = ..., reason: _Optional[str] = ..., position: _Optional[int] = ..., resume_offset: _Optional[int] = ..., failure: _Optional[_Union[_types_pb2.FailureReason, str]] = ..., next: _Optional[_Union[NextShardsResponse, _Mapping]] = ..., digest: _Optional[bytes] = ...) -> None: ...
+    ledger_head: LedgerHead
+    def __init__(self, success: bool = ..., outcome: _Optional[_Union[AckOutcome, str]] = ..., reason: _Optional[str] = ..., position: _Optional[int] = ..., resume_offset: _Optional[int] = ..., failure: _Optional[_Union[_types_pb2.FailureReason, str]] = ..., next: _Optional[_Union[NextShardsResponse, _Mapping]] = ..., digest: _Optional[bytes] = ..., ledger_head: _Optional[_Union[LedgerHead, _Mapping]] = ...) -> None: ...
+
+class LedgerHead(_message.Message):
+    __slots__ = ("job_created_at_ms", "rounds", "hash")
+    JOB_CREATED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    ROUNDS_FIELD_NUMBER: _ClassVar[int]
+    HASH_FIELD_NUMBER: _ClassVar[int]
+    job_created_at_ms: int
+    rounds: int
+    hash: bytes
+    def __init__(self, job_created_at_ms: _Optional[int] = ..., rounds: _Optional[int] = ..., hash: _Optional[bytes] = ...) -> None: ...
 
 class Optimizer(_message.Message):
     __slots__ = ("algorithm", "learning_rate", "momentum", "nesterov", "weight_decay", "beta1", "beta2", "epsilon", "schedule", "update_bits")

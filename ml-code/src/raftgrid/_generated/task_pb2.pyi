@@ -387,7 +387,7 @@ class PollTaskResponse(_message.Message):
     def __init__(self, task: _Optional[_Union[_types_pb2.Task, _Mapping]] = ..., has_task: bool = ..., tasks: _Optional[_Iterable[_Union[_types_pb2.Task, _Mapping]]] = ...) -> None: ...
 
 class ReportTaskResultRequest(_message.Message):
-    __slots__ = ("task_id", "final_status", "result_data", "lease_epoch", "exit_code", "reason", "digest", "infrastructure", "log_artifact", "missing_outputs", "measurement")
+    __slots__ = ("task_id", "final_status", "result_data", "lease_epoch", "exit_code", "reason", "digest", "infrastructure", "log_artifact", "output_artifacts", "measurement")
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     FINAL_STATUS_FIELD_NUMBER: _ClassVar[int]
     RESULT_DATA_FIELD_NUMBER: _ClassVar[int]
@@ -397,7 +397,7 @@ class ReportTaskResultRequest(_message.Message):
     DIGEST_FIELD_NUMBER: _ClassVar[int]
     INFRASTRUCTURE_FIELD_NUMBER: _ClassVar[int]
     LOG_ARTIFACT_FIELD_NUMBER: _ClassVar[int]
-    MISSING_OUTPUTS_FIELD_NUMBER: _ClassVar[int]
+    OUTPUT_ARTIFACTS_FIELD_NUMBER: _ClassVar[int]
     MEASUREMENT_FIELD_NUMBER: _ClassVar[int]
     task_id: str
     final_status: _types_pb2.TaskStatus
@@ -408,9 +408,9 @@ class ReportTaskResultRequest(_message.Message):
     digest: bytes
     infrastructure: bool
     log_artifact: str
-    missing_outputs: _containers.RepeatedScalarFieldContainer[str]
+    output_artifacts: _containers.RepeatedScalarFieldContainer[str]
     measurement: _types_pb2.Measurement
-    def __init__(self, task_id: _Optional[str] = ..., final_status: _Optional[_Union[_types_pb2.TaskStatus, str]] = ..., result_data: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., exit_code: _Optional[int] = ..., reason: _Optional[str] = ..., digest: _Optional[bytes] = ..., infrastructure: bool = ..., log_artifact: _Optional[str] = ..., missing_outputs: _Optional[_Iterable[str]] = ..., measurement: _Optional[_Union[_types_pb2.Measurement, _Mapping]] = ...) -> None: ...
+    def __init__(self, task_id: _Optional[str] = ..., final_status: _Optional[_Union[_types_pb2.TaskStatus, str]] = ..., result_data: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., exit_code: _Optional[int] = ..., reason: _Optional[str] = ..., digest: _Optional[bytes] = ..., infrastructure: bool = ..., log_artifact: _Optional[str] = ..., output_artifacts: _Optional[_Iterable[str]] = ..., measurement: _Optional[_Union[_types_pb2.Measurement, _Mapping]] = ...) -> None: ...
 
 class ReportTaskResultResponse(_message.Message):
     __slots__ = ("acknowledged", "outcome")
