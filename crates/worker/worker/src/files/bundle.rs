@@ -17,6 +17,7 @@ use raftgrid_base::hex;
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::exit_code;
 use raftgrid_proto::limits::{BUNDLE_DEPTH_MAX, BUNDLE_ENTRIES_MAX, BUNDLE_UNPACKED_BYTES_MAX};
+use raftgrid_proto::v1::ArtifactInfo;
 
 use super::folders;
 use crate::control_plane::{ControlPlane, ControlPlaneError};
@@ -98,7 +99,7 @@ pub fn unpack(archive: impl Read, folder: &Path) -> Result<(), BundleError> {
 /// Folder of an unpacked bundle; `None` until it is unpacked.
 type Slot = Arc<Mutex<Option<PathBuf>>>;
 
-/// Bundles by group and artifact id. `order` lists them by last use, the newest last.
+/// Bundles by their digests. `order` lists them by last use, the newest last.
 #[derive(Default)]
 struct BundleIndex {
     slots: BTreeMap<String, Slot>,
@@ -124,16 +125,17 @@ impl Bundles {
     /// Copies the bundle's files into the new folder `target`. Fetches and verifies the bundle
     /// first if necessary. Returns its SHA-256 in hexadecimal digits.
     ///
-    /// Each group fetches a bundle itself, so that the cluster decides whether it may have it.
+    /// The task must have asked for `artifact` itself, so that the cluster decides whether it may
+    /// have it. After a restore, an id may mean other bytes, so only the digest finds an entry.
     pub fn copy_to(
         &self,
-        group: &str,
-        artifact: &str,
+        artifact: &ArtifactInfo,
         control_plane: &dyn ControlPlane,
         target: &Path,
     ) -> Result<String, SetupError> {
-        let slot = self.slot(&format!("{group}/{artifact}"));
-        let name = {
+        let name = hex::encode(&artifact.digest);
+        let slot = self.slot(&name);
+        {
             let _folders = self.folders.read();
             let mut slot = slot.lock();
             let source = match slot.clone().filter(|folder| folder.is_dir()) {
@@ -147,8 +149,7 @@ impl Bundles {
                     format!("failed to copy the bundle on this worker: {error}"),
                 )
             })?;
-            source.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
-        };
+        }
         self.prune();
         Ok(name)
     }
@@ -171,8 +172,6 @@ impl Bundles {
         let excess = index.order.len() - BUNDLES_KEPT;
         let gone: Vec<String> = index.order.drain(..excess).collect();
         let gone: Vec<Slot> = gone.iter().filter_map(|key| index.slots.remove(key)).collect();
-        // Two artifacts with the same content share a folder. If it is missing, the other one is
-        // fetched again.
         for folder in gone.iter().filter_map(|slot| slot.lock().take()) {
             // The next start of the worker removes the rest.
             let _ = folders::remove(&folder);
@@ -181,9 +180,10 @@ impl Bundles {
 
     fn fetch(
         &self,
-        artifact: &str,
+        info: &ArtifactInfo,
         control_plane: &dyn ControlPlane,
     ) -> Result<PathBuf, SetupError> {
+        let artifact = &info.artifact_id;
         let disk_error = |error: std::io::Error| {
             SetupError::new(
                 exit_code::OS,
@@ -205,6 +205,10 @@ impl Bundles {
                     format!("failed to fetch bundle {artifact}: {other}"),
                 ),
             })?;
+        if digest != info.digest {
+            let why = format!("bundle {artifact} has changed during its download");
+            return Err(SetupError::new(exit_code::TRY_AGAIN, why));
+        }
         file.seek(SeekFrom::Start(0)).map_err(disk_error)?;
         let target = self.folder.join(hex::encode(&digest));
         if target.is_dir() {
@@ -224,7 +228,7 @@ impl Bundles {
         reach(Point::BundleUnpacked);
         match fs::rename(unpacked.path(), &target) {
             Ok(()) => Ok(target),
-            // Another artifact with the same content was first.
+            // Another attempt was first.
             Err(_) if target.is_dir() => Ok(target),
             Err(error) => Err(disk_error(error)),
         }

@@ -101,7 +101,18 @@ impl Stage<'_> {
         let code = folder.join(CODE_FOLDER);
         let digest = match task.get_spec().get_bundle_artifact() {
             "" => String::new(),
-            artifact => shared.bundles.copy_to(group, artifact, control_plane.as_ref(), &code)?,
+            artifact => {
+                let control_plane = control_plane.as_ref();
+                let request = InputRequest {
+                    name: "bundle",
+                    artifact,
+                    group,
+                    user: self.user,
+                    control_plane,
+                    control,
+                };
+                shared.bundles.copy_to(&request.resolve()?, control_plane, &code)?
+            }
         };
         let inputs = self.resolve_inputs(&plan, control_plane.as_ref())?;
         self.check_policy(&plan, job.as_ref(), &digest, &inputs)?;
