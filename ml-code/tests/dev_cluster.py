@@ -45,9 +45,9 @@ class DevCluster:
         size = ["--workers", workers, "--slots", slots]
         self.run("dev", "up", "--detach", *size, "--python", sys.executable)
 
-    def json(self, *args):
+    def json(self, *args, check=True):
         """Runs gridctl, and returns its output as JSON."""
-        return json.loads(self.run("-o", "json", *args).stdout)
+        return json.loads(self.run("-o", "json", *args, check=check).stdout)
 
     def endpoints(self):
         """Returns the client addresses of the replicas, separated by commas."""

@@ -178,12 +178,12 @@ def test_a_restarted_server_gets_the_same_answers(marks, cluster):
 def test_a_server_that_is_not_deterministic_finishes_and_the_audit_says_where(marks, cluster):
     grid = cluster()
     grid.run("flower", "run", make_app(marks, "erratic"), "--name", "erratic", "--nodes", 1)
-    audit = grid.json("job", "audit", "erratic")
+    audit = grid.json("job", "audit", "erratic", check=False)
     content, kind = audit["differences"]
     assert content.startswith("message 2 to supernode-0 in attempt ")
     assert kind.startswith("message 3 to supernode-0") and "at first, then query.config" in kind
     assert audit["reproducible"] == "no"
-    assert content in grid.run("job", "audit", "erratic").stdout
+    assert content in grid.run("job", "audit", "erratic", check=False).stdout
 
 
 @pytest.mark.campaign

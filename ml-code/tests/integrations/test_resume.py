@@ -385,7 +385,7 @@ def test_the_audit_tells_another_order_of_a_sum_from_another_gradient(cluster, t
             f"--tolerance 1e-5 -- {noise}"
         )
         grid.run("train", script, *flags.split())
-        while (audit := grid.json("job", "audit", name))["within_tolerance"] + audit[
+        while (audit := grid.json("job", "audit", name, check=False))["within_tolerance"] + audit[
             "mismatches"
         ] < 3:
             time.sleep(0.05)

@@ -179,7 +179,9 @@ fn the_audit_names_the_shard_of_a_gradient_that_depends_on_the_attempt() {
         (0, 1),
         "{out}{errors}"
     );
-    let audit = audit(&cluster, "attempt");
+    let (code, out, errors) = cluster.gridctl(&["job", "audit", "attempt", "--output", "json"]);
+    assert_eq!(code, 3, "{out}{errors}");
+    let audit: serde_json::Value = serde_json::from_str(&out).expect("gridctl prints JSON");
     assert_eq!(audit["reproducible"], "no", "{audit}");
     let reason = audit["reproducible_reason"].as_str().unwrap_or_default();
     assert!(reason.contains("shard 1"), "{reason}");
