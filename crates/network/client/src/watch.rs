@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures::TryStreamExt;
 use futures::executor::block_on;
-use raftgrid_proto::v1::{JobPhase, WatchJobRequest, WatchJobResponse};
+use raftgrid_proto::v1::{WatchJobRequest, WatchJobResponse};
 use raftgrid_rpc::grpcio::ClientSStreamReceiver;
 use raftgrid_rpc::methods::WATCH_JOB;
 

@@ -150,7 +150,7 @@ fn execute(
     match checked {
         Ok(None) => {}
         Ok(Some(reply)) => return Ok(reply),
-        Err(Fault::Refused(reply)) => return Ok(with_position(reply, position)),
+        Err(Fault::Refused(reply)) => return Ok(with_position(*reply, position)),
         Err(Fault::Stop(error)) => return Err(error),
     }
     let handled = precondition::check(&machine.rows, command)
@@ -164,7 +164,7 @@ fn execute(
             entry.absorb(changes);
             reply
         }
-        Err(Fault::Refused(reply)) => with_position(reply, position),
+        Err(Fault::Refused(reply)) => with_position(*reply, position),
         Err(Fault::Stop(error)) => return Err(error),
     };
     if !command.request_id.is_empty() {
@@ -191,7 +191,8 @@ pub fn read_kv_txn(rows: &dyn Rows, request: TxnRequest) -> Result<CommandReply,
     };
     let txn = KvTxn { request: Some(request).into(), ..KvTxn::default() };
     match commands::read_txn(&mut machine, &txn) {
-        Ok(reply) | Err(Fault::Refused(reply)) => Ok(reply),
+        Ok(reply) => Ok(reply),
+        Err(Fault::Refused(reply)) => Ok(*reply),
         Err(Fault::Stop(error)) => Err(error),
     }
 }

@@ -56,9 +56,15 @@ pub enum ApplyError {
 /// Why a command has no effect.
 pub(crate) enum Fault {
     /// It was refused. The reply says why.
-    Refused(CommandReply),
+    Refused(Box<CommandReply>),
     /// The process must stop.
     Stop(ApplyError),
+}
+
+impl Fault {
+    pub(crate) fn refused(reply: CommandReply) -> Self {
+        Self::Refused(Box::new(reply))
+    }
 }
 
 impl From<RowsError> for Fault {

@@ -94,7 +94,7 @@ impl Machine<'_> {
                 self.training_events.extend(training_events);
                 Ok(Ok(reply))
             }
-            Err(Fault::Refused(refusal)) => Ok(Err(refusal)),
+            Err(Fault::Refused(refusal)) => Ok(Err(*refusal)),
             Err(stop) => Err(stop),
         }
     }

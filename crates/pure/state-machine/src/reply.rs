@@ -11,7 +11,7 @@ pub(crate) fn reply(outcome: Outcome, position: Position) -> CommandReply {
 
 /// Refuses the command.
 pub(crate) fn refuse(outcome: Outcome, message: impl Into<String>) -> Fault {
-    Fault::Refused(CommandReply { outcome, message: message.into(), ..CommandReply::default() })
+    Fault::refused(CommandReply { outcome, message: message.into(), ..CommandReply::default() })
 }
 
 /// Refuses an invalid field.
@@ -35,7 +35,7 @@ pub(crate) fn stale_lease(task_id: &str, epoch: u64) -> Fault {
 pub(crate) fn in_use(needed_by: String, message: String) -> Fault {
     let outcome = Outcome::PRECONDITION;
     let reason = FailureReason::REASON_IN_USE;
-    Fault::Refused(CommandReply {
+    Fault::refused(CommandReply {
         outcome,
         reason,
         message,
@@ -48,5 +48,5 @@ pub(crate) fn in_use(needed_by: String, message: String) -> Fault {
 pub(crate) fn ambiguous(message: String) -> Fault {
     let outcome = Outcome::PRECONDITION;
     let reason = FailureReason::REASON_AMBIGUOUS;
-    Fault::Refused(CommandReply { outcome, reason, message, ..CommandReply::default() })
+    Fault::refused(CommandReply { outcome, reason, message, ..CommandReply::default() })
 }

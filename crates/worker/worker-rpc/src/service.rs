@@ -380,9 +380,8 @@ impl TaskApi {
         else {
             return Ok(None);
         };
-        let layout = parts
-            .models
-            .get(task, Some(head.round), control_plane.as_ref())
+        let layout = ModelId::resolve(task, Some(head.round), control_plane.as_ref())
+            .and_then(|id| parts.models.get(task, &id, control_plane.as_ref()))
             .ok()
             .and_then(|it| it.layout());
         if layout.is_none_or(|layout| {

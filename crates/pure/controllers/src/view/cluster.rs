@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protobuf::ProtobufEnum as _;
 use raftgrid_proto::v1::{
-    ArtifactRow, ArtifactState, BlackHole, ContributionRow, Eligibility, GroupRow, JobPhase,
-    JobRow, KvLeaseRow, KvStateRow, MetaRow, NodeRow, Phase, Queue, QueueRow, RetentionClass,
-    RoundRow, ScheduleRow, TaskRow, TaskStatus,
+    ArtifactRow, ArtifactState, BlackHole, ContributionRow, Eligibility, GroupRow, JobRow,
+    KvLeaseRow, KvStateRow, MetaRow, NodeRow, Phase, Queue, QueueRow, RetentionClass, RoundRow,
+    ScheduleRow, TaskRow, TaskStatus,
 };
 use raftgrid_state_machine::{
     BUNDLE_KIND, Change, LOG_KIND, RowsError, SHARD_STATE_KIND, Table, views,
@@ -497,7 +497,7 @@ fn remove_member<K: Ord>(index: &mut BTreeMap<K, BTreeSet<u64>>, key: &K, member
 #[cfg(test)]
 mod tests {
     use protobuf::Message as _;
-    use raftgrid_proto::v1::{ArraySpec, TrainSpec};
+    use raftgrid_proto::v1::{ArraySpec, JobPhase, TrainSpec};
 
     use super::*;
 

@@ -12,7 +12,7 @@ use raftgrid_proto::v1::{
     GetJobResponse, Job, JobPhase, RoundSummary, Task, TaskStatus, WatchJobResponse,
 };
 use raftgrid_terminal::failure::{Failure, Result};
-use raftgrid_terminal::output::{line, thousands, word};
+use raftgrid_terminal::output::{line, thousands};
 use serde_json::{Value, json};
 
 use super::drawing::Drawing;

@@ -93,27 +93,12 @@ impl Stage<'_> {
         let Self { shared, lease, task, control, folder, .. } = *self;
         let plan = plan(task.get_task_type(), task.get_task_data())?;
         let control_plane = control_plane_of(&shared.control_plane, lease);
-        let group = group_of(task.get_principal());
         let is_trainer = matches!(plan, Workload::Train(_));
         let job = is_trainer
             .then(|| control.retry(|| control_plane.job(task.get_job_id())))
             .transpose()?;
         let code = folder.join(CODE_FOLDER);
-        let digest = match task.get_spec().get_bundle_artifact() {
-            "" => String::new(),
-            artifact => {
-                let control_plane = control_plane.as_ref();
-                let request = InputRequest {
-                    name: "bundle",
-                    artifact,
-                    group,
-                    user: self.user,
-                    control_plane,
-                    control,
-                };
-                shared.bundles.copy_to(&request.resolve()?, control_plane, &code)?
-            }
-        };
+        let digest = self.fetch_bundle(control_plane.as_ref(), &code)?;
         let inputs = self.resolve_inputs(&plan, control_plane.as_ref())?;
         self.check_policy(&plan, job.as_ref(), &digest, &inputs)?;
         let bundle = (!digest.is_empty()).then_some(code.as_path());
@@ -160,6 +145,27 @@ impl Stage<'_> {
             container,
             _venv: venv,
         })
+    }
+
+    /// Copies the task's code into the folder `code`. Returns its digest, or "" if it has none.
+    fn fetch_bundle(
+        &self,
+        control_plane: &dyn ControlPlane,
+        code: &Path,
+    ) -> Result<String, SetupError> {
+        let artifact = self.task.get_spec().get_bundle_artifact();
+        if artifact.is_empty() {
+            return Ok(String::new());
+        }
+        let request = InputRequest {
+            name: "bundle",
+            artifact,
+            group: group_of(self.task.get_principal()),
+            user: self.user,
+            control_plane,
+            control: self.control,
+        };
+        self.shared.bundles.copy_to(&request.resolve()?, control_plane, code)
     }
 
     /// Returns `None` if the task uses the machine's Python.

@@ -270,7 +270,7 @@ fn fire_now(machine: &mut Machine<'_>, row: ScheduleRow) -> Handled {
     let run = run_of(row.get_schedule(), &suffix, &suffix);
     match start(machine, &row, run)? {
         Ok(reply) => record_run(machine, row, reply.id),
-        Err(refusal) => Err(Fault::Refused(refusal)),
+        Err(refusal) => Err(Fault::refused(refusal)),
     }
 }
 

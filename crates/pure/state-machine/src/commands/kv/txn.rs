@@ -84,7 +84,7 @@ pub(crate) fn refused(refusal: KvRefusal, why: impl Into<String>) -> Fault {
         | KvRefusal::KV_TOO_LARGE => Outcome::PRECONDITION,
     };
     match refuse(outcome, why) {
-        Fault::Refused(reply) => Fault::Refused(CommandReply { kv_refusal: refusal, ..reply }),
+        Fault::Refused(reply) => Fault::refused(CommandReply { kv_refusal: refusal, ..*reply }),
         stop => stop,
     }
 }
