@@ -11,7 +11,7 @@ use crate::limits::{ARCHIVED_PER_COMMAND_MAX, PAGE_BYTES_MAX, SEGMENT_BYTES_MAX}
 use crate::rows::{Rows, RowsError, Table};
 use crate::{keys, read};
 
-/// The content of the next segment of an archive: the bytes of `merged`, and then the encoded `rows`.
+/// The content of the next segment of an archive: the bytes of `merged`, then the encoded `rows`.
 #[derive(Clone, Debug)]
 pub struct NextSegment {
     /// All rounds that it has.

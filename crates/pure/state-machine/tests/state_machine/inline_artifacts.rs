@@ -99,8 +99,8 @@ fn old_rounds_and_removed_jobs_free_their_bytes_at_once() {
     let mut world = World::with_nodes();
     let epoch = start_job(&mut world);
     (0..10).for_each(|round| inline_round(&mut world, round, epoch));
-    // The gradients of two rounds, their two states and the last one, and all models.
-    assert_eq!(inline_bytes(&world), 2 * 4 + 3 * 5 + 10 * 5);
+    // The gradients of two rounds, their two states and the last one, and three models.
+    assert_eq!(inline_bytes(&world), 2 * 4 + 3 * 5 + 3 * 5);
     world.ok(report(&trainer("j", 0), epoch, TaskStatus::COMPLETED, |_| ()));
     world.ok(Kind::remove_job(RemoveJob { job_id: "j".into(), ..RemoveJob::default() }));
     assert_eq!(inline_bytes(&world), 0);

@@ -92,7 +92,7 @@ fn a_job_without_trainers_pauses_and_keeps_the_gradients_of_its_round() {
 }
 
 #[test]
-fn a_stop_without_trainers_says_that_the_outputs_are_old() {
+fn a_stop_without_trainers_fails_if_a_required_output_is_missing() {
     let mut world = World::with_nodes();
     let mut spec = train_spec(JOB);
     spec.mut_train().trainers = 1;
@@ -102,7 +102,8 @@ fn a_stop_without_trainers_says_that_the_outputs_are_old() {
     world.whole_round(JOB, 0, epoch);
     end_trainer(&mut world, epoch);
     world.ok(Kind::stop_job(StopJob { job_id: JOB.into(), ..StopJob::default() }));
-    assert!(world.job(JOB).reason.contains("earlier round"), "{}", world.job(JOB).reason);
+    assert_eq!(world.job(JOB).phase, JobPhase::JOB_FAILED);
+    assert!(world.job(JOB).reason.contains("best.pt"), "{}", world.job(JOB).reason);
 }
 
 #[test]

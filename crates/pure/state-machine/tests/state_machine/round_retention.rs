@@ -82,6 +82,7 @@ fn old_gradients_are_deleted() {
     let epochs = world.training(JOB, |train| {
         train.rounds = 5;
         train.retain_rounds = 2;
+        train.keep_bytes = 0;
     });
     let first = world.round(JOB, 0).model_artifact;
     let mut gradients = Vec::new();

@@ -178,6 +178,7 @@ mod tests {
         job.set_job_id(format!("job-{sequence}"));
         job.set_phase(phase);
         job.set_rounds_committed(3);
+        job.faulty_nodes.push("gpu-3".to_owned());
         job.set_metrics_json(metrics_json.to_owned());
         job.mut_spec().set_field_type(TRAIN.to_owned());
         job.mut_spec().mut_train().set_rounds(60);

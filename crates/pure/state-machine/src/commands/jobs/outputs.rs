@@ -73,7 +73,7 @@ impl Outputs {
         Some(format!("no task has stored the output {path}{hint}"))
     }
 
-    /// Makes these files the job's outputs, in place of any earlier ones. The caller writes the job.
+    /// Makes these files the job's outputs, in place of earlier ones. The caller writes the job.
     pub(super) fn fix(self, machine: &mut Machine<'_>, job: &mut Job) -> Result<(), Fault> {
         job.outputs.retain(|name| !self.artifact_ids.contains_key(name));
         delete(machine, job)?;

@@ -45,7 +45,7 @@ pub(super) fn after_commit(
     Ok(())
 }
 
-/// Deletes the oldest model or the oldest gradients. Returns false if the job needs all that it has.
+/// Deletes the oldest model or the oldest gradients. Returns false if the job needs them all.
 pub(super) fn release_oldest(
     machine: &mut Machine<'_>,
     job_row: &mut JobRow,
