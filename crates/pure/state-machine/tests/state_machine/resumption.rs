@@ -104,6 +104,12 @@ fn a_stop_without_trainers_fails_if_a_required_output_is_missing() {
     world.ok(Kind::stop_job(StopJob { job_id: JOB.into(), ..StopJob::default() }));
     assert_eq!(world.job(JOB).phase, JobPhase::JOB_FAILED);
     assert!(world.job(JOB).reason.contains("best.pt"), "{}", world.job(JOB).reason);
+
+    let mut only_for_outputs = ResumeJob { job_id: JOB.into(), ..ResumeJob::default() };
+    only_for_outputs.mut_changes().rounds = 1;
+    world.ok(Kind::resume_job(only_for_outputs));
+    assert_eq!(world.job(JOB).phase, JobPhase::JOB_STORING);
+    world.assign(&trainer(JOB, 0), NODES[0]);
 }
 
 #[test]

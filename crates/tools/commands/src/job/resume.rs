@@ -7,7 +7,7 @@ use std::time::Duration;
 use raftgrid_client::Client;
 use raftgrid_job_files::JobFile;
 use raftgrid_proto::platforms;
-use raftgrid_proto::v1::{GetJobResponse, JobChanges, JobSpec};
+use raftgrid_proto::v1::{GetJobResponse, JobChanges, JobPhase, JobSpec};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::{Output, json_or_text};
 use structopt::StructOpt;
@@ -65,7 +65,9 @@ pub fn run(context: &Context, args: &Resume) -> Result<()> {
     let name = &args.name;
     let mut old = ended_tasks(context, &client, name)?.take_job();
     let trained = old.get_rounds_committed();
-    let may_be_over = old.get_spec().has_train() && args.from_round.is_none();
+    let may_be_over = old.get_spec().has_train()
+        && old.phase == JobPhase::JOB_COMPLETED
+        && args.from_round.is_none();
     if may_be_over && args.rounds.unwrap_or(old.get_spec().get_train().rounds) <= trained {
         let hint = format!(
             "gridctl job resume {name} --rounds {}, which counts these too",

@@ -5,8 +5,9 @@
 
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
+use raftgrid_proto::outputs;
 use raftgrid_proto::v1::{
-    CommandReply, JobChanges, JobPhase, JobRow, JobSpec, ResumeJob, TaskRow, TaskStatus,
+    CommandReply, Job, JobChanges, JobPhase, JobRow, JobSpec, ResumeJob, TaskRow, TaskStatus,
 };
 
 use super::job_phase::phase_name;
@@ -52,16 +53,11 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
         change_spec(machine, &mut row, changes)?;
         program_changes::apply(machine, &mut row, old.get_spec())?;
     }
+    let phase =
+        if trains { phase_of_resumed_training(row.get_job())? } else { JobPhase::JOB_RUNNING };
+    row.restarts_trainers = phase == JobPhase::JOB_STORING;
     let job = row.mut_job();
-    let rounds = job.get_spec().get_train().rounds;
-    if trains && rounds <= old.rounds_committed.max(old.first_round) {
-        let why = format!(
-            "job {} has trained {} rounds; resume it with more",
-            old.job_id, old.rounds_committed
-        );
-        return Err(precondition(why));
-    }
-    job.phase = if trains && !job.has_model { JobPhase::JOB_INIT } else { JobPhase::JOB_RUNNING };
+    job.phase = phase;
     job.finished_at_ms = 0;
     job.stopped = false;
     job.reason.clear();
@@ -79,7 +75,7 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
         lineage::add(row.mut_job(), event, old.get_spec());
     }
     let row = JobTable::put_and_count(machine, row)?;
-    if trains && old.has_model {
+    if trains && phase == JobPhase::JOB_RUNNING {
         if has_ended || has_changes {
             rounds::reopen(machine, &row)?;
         }
@@ -89,6 +85,24 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
         restart_tasks(machine, &row, &old.get_spec().get_task().bundle_artifact)?;
     }
     Ok(CommandReply { id: old.job_id, ..machine.ok() })
+}
+
+/// A training with all its rounds can be resumed only if it has ended before it had its outputs.
+fn phase_of_resumed_training(job: &Job) -> Result<JobPhase, Fault> {
+    let spec = job.get_spec();
+    let rounds = spec.get_train().rounds;
+    if rounds > job.rounds_committed.max(job.first_round) {
+        return Ok(if job.has_model { JobPhase::JOB_RUNNING } else { JobPhase::JOB_INIT });
+    }
+    let lacks_outputs =
+        job.phase != JobPhase::JOB_COMPLETED && outputs::declared(spec.get_task()).next().is_some();
+    if lacks_outputs && job.has_model && rounds == job.rounds_committed {
+        return Ok(JobPhase::JOB_STORING);
+    }
+    Err(precondition(format!(
+        "job {} has trained {} rounds; resume it with more",
+        job.job_id, job.rounds_committed
+    )))
 }
 
 /// Refuses a job whose tasks can't all be replaced now.
