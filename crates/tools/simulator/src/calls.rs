@@ -49,8 +49,10 @@ pub enum Request {
     NextShards(NextShardsRequest),
     /// Downloads a model.
     Model(Box<ModelQuery>),
-    /// Uploads model 0 or a gradient: its purpose and its bytes.
+    /// Uploads model 0, a gradient or another artifact: its purpose and its bytes.
     Upload(Box<(Purpose, Vec<u8>)>),
+    /// Downloads the artifact with this id.
+    Download(String),
     Kv(KvQuery),
 }
 
@@ -66,11 +68,12 @@ impl Request {
             Self::Model(_) => 6,
             Self::Upload(_) => 7,
             Self::Kv(_) => 8,
+            Self::Download(_) => 9,
         }
     }
 }
 
-/// The answer to a `Request`, with one variant for each of its variants.
+/// The answer to a `Request`.
 #[derive(Clone, Debug)]
 pub enum Response {
     Command(Result<Box<CommandReply>, CallError>),
@@ -79,10 +82,12 @@ pub enum Response {
     Heartbeat(Result<Box<HeartbeatResponse>, CallError>),
     Poll(Result<PollTaskResponse, CallError>),
     NextShards(Result<Box<NextShardsResponse>, CallError>),
-    /// The model's version and bytes.
     /// The version, and the bytes of the part that was asked for.
     Model(Result<(u64, Vec<u8>), CallError>),
     Upload(Result<Box<Ack>, CallError>),
+    /// The id of an uploaded artifact that is neither a model nor a gradient.
+    Stored(u64),
+    Download(Result<Vec<u8>, CallError>),
     Kv(Result<KvAnswer, CallError>),
 }
 
@@ -114,6 +119,8 @@ impl Response {
             Self::Model(result) => error_code(result.as_ref().err()),
             Self::Upload(Ok(ack)) => ack.position << 8 | ack.outcome as u64,
             Self::Upload(result) => error_code(result.as_ref().err()),
+            Self::Stored(artifact_id) => *artifact_id,
+            Self::Download(result) => error_code(result.as_ref().err()),
             Self::Kv(result) => error_code(result.as_ref().err()),
         }
     }
@@ -127,6 +134,8 @@ impl Response {
             Self::NextShards(result) => result.as_ref().err(),
             Self::Model(result) => result.as_ref().err(),
             Self::Upload(result) => result.as_ref().err(),
+            Self::Stored(_) => None,
+            Self::Download(result) => result.as_ref().err(),
             Self::Kv(result) => result.as_ref().err(),
         }
     }

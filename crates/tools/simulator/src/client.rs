@@ -100,6 +100,8 @@ pub struct Client {
     raised: bool,
     /// The artifact that the next operation commits.
     begun: Option<u64>,
+    /// The job that it submits after it has set its quota.
+    next_job: Option<TrainScenario>,
     orders: Orders,
     finishing: bool,
 }
@@ -128,6 +130,7 @@ impl Client {
             made: 0,
             raised: false,
             begun: None,
+            next_job: None,
             orders: Orders::new(number),
             finishing: false,
         }
@@ -137,6 +140,13 @@ impl Client {
     pub fn finish(&mut self) {
         self.finishing = true;
         self.orders.close(self.settings.workers);
+    }
+
+    /// Gives up its operation, and finishes.
+    pub fn abandon(&mut self) {
+        self.flight = None;
+        self.orders.resume_all();
+        self.finish();
     }
 
     /// Returns whether it has finished everything after `finish`.
@@ -244,6 +254,11 @@ impl Client {
                 SetClusterVersion { version: CLUSTER_VERSION, ..SetClusterVersion::default() };
             return Operation::Work(Box::new(command(Kind::set_cluster_version(newest))));
         }
+        if let Some(scenario) = self.next_job.take() {
+            let mut command = self.command(context.now_us, scenario.submit());
+            command.principal = scenario.principal();
+            return Operation::Work(command);
+        }
         if let Some(artifact_id) = self.begun.take() {
             return Operation::Work(self.command(context.now_us, uploads::commit(artifact_id)));
         }
@@ -267,7 +282,10 @@ impl Client {
                 &mut self.rng,
             );
             if let Some(scenario) = TrainScenario::new(&name) {
-                return Operation::Work(self.command(now, scenario.submit()));
+                let kind =
+                    if scenario.has_quota { scenario.set_quota() } else { scenario.submit() };
+                self.next_job = scenario.has_quota.then_some(scenario);
+                return Operation::Work(self.command(now, kind));
             }
         }
         self.draw_task_or_job(old, context)

@@ -17,4 +17,8 @@ pub struct Push {
     pub is_offer: bool,
     pub bytes: Vec<u8>,
     pub weight: f64,
+    /// The newest stored state of its shard. "": none.
+    pub state_artifact: String,
+    /// Steps since that state, with this one.
+    pub replayed_rounds: u32,
 }

@@ -91,6 +91,13 @@ pub const MUTANTS: &[Mutant] = &[
         "origin_without_cursors",
         "a job that begins at a kept round reads its data from the start",
     ),
+    mutant("output_of_any_attempt", "the torn file of a killed trainer becomes the job's output"),
+    mutant(
+        "replay_with_new_arguments",
+        "a resume changes the arguments of steps that are replayed",
+    ),
+    mutant("history_ignores_quota", "a job pauses at its quota, and keeps its optional history"),
+    mutant("any_manifest_size", "a holder may state any size for its gradient"),
     mutant("watch_gap", "the controllers miss a change"),
     mutant(
         "replaced_version_read",

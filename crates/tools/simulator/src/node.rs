@@ -23,7 +23,7 @@ use crate::ports::{Outbox, PeerCall, PeerResponse, SimPeers, SimTransport};
 use crate::rng::Rng;
 
 /// The replica's data directory.
-const DATA: &str = "/data";
+pub const DATA: &str = "/data";
 /// The directory of the artifact fragments.
 pub const BLOBS: &str = "/blobs";
 

@@ -22,6 +22,8 @@ pub struct Orders {
     manages_nodes: bool,
     /// Suspended tasks and blocked nodes, each with the command that reverts it.
     reverts: BTreeMap<String, Kind>,
+    /// A resume for each task that it has ever suspended.
+    resumes: Vec<Kind>,
     /// The node that is drained or cordoned.
     blocked_node: Option<String>,
     /// Commands that are still to be sent to revert everything.
@@ -52,6 +54,7 @@ impl Orders {
                 Some(resume) => resume,
                 None => {
                     let resume = ResumeTask { task_id: task_id.clone(), ..ResumeTask::default() };
+                    self.resumes.push(Kind::resume_task(resume.clone()));
                     self.reverts.insert(task_id.clone(), Kind::resume_task(resume));
                     let reason = "simulated".to_owned();
                     Kind::suspend_task(SuspendTask { task_id, reason, ..SuspendTask::default() })
@@ -94,6 +97,11 @@ impl Orders {
         self.to_revert.extend(
             (0..workers).map(|number| eligibility(&node_of(number), Eligibility::ELIGIBLE)),
         );
+    }
+
+    /// Prepares to resume all tasks again, because a restore may have undone that.
+    pub fn resume_all(&mut self) {
+        self.to_revert.extend(self.resumes.iter().cloned());
     }
 
     /// Returns the next command that reverts something.

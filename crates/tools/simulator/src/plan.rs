@@ -121,6 +121,8 @@ pub struct RunSpec {
     pub unruly: u64,
     /// Commands that stop, cancel, resume, rewind or branch train jobs.
     pub interruption: MeanIntervalMs,
+    /// In turn, a backup and its restore. Needs fixed members, and no clients of keys or tokens.
+    pub restore: MeanIntervalMs,
     /// Number of clients that use keys, with transactions, leases and watches.
     pub kv_clients: u32,
     /// Whether a client creates, uses and revokes tokens. Needs `kv_clients` 0, because the checker
@@ -305,6 +307,7 @@ impl RunSpec {
             train_jobs: 0,
             unruly: 200,
             interruption: 0,
+            restore: 0,
             kv_clients: 0,
             tokens: false,
             all_inline: false,

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use raftgrid_proto::v1::{Ack, CommandReply};
+use raftgrid_proto::v1::CommandReply;
 use raftgrid_replica::Replica;
 use raftgrid_replica::ports::{
-    self, CallError, Commands, DataPlane, Freshness, Leader, Purpose, Reads, Uploaded,
+    self, CallError, Commands, DataPlane, Freshness, Leader, ModelQuery, Purpose, Reads, Uploaded,
 };
 use raftgrid_state_machine::views;
 
-use crate::calls::{Answers, Caller, Request, Response};
+use crate::calls::{Caller, Request, Response};
 use crate::digest::sha256;
 use crate::executor::Work;
 use crate::kv::queries;
@@ -19,21 +19,18 @@ use crate::ports::download_all;
 /// Chunk size of an upload. It is small so that the few bytes uploaded here take several chunks.
 const CHUNK_BYTES: usize = 64;
 
-fn push_answer(answers: &Answers, caller: Caller, number: u64, response: Response) {
-    answers.lock().push((caller, number, response));
-}
-
 /// Serves a call on a replica. The answer appears in its `answers` later, or never. If this returns
 /// work, the work blocks on other replicas, and the caller must run it as a job.
 pub fn serve(live: &LiveProcess, caller: Caller, number: u64, request: Request) -> Option<Work> {
     let replica = &live.stepped.replica;
     let answers = Arc::clone(&live.answers);
+    let respond = move |response| answers.lock().push((caller, number, response));
     match request {
         Request::Command(command) => replica.propose(
             vec![*command],
             Box::new(move |replies| {
                 let reply = replies.and_then(only_reply);
-                push_answer(&answers, caller, number, Response::Command(reply));
+                respond(Response::Command(reply));
             }),
         ),
         Request::Read(task) => replica.read(
@@ -44,44 +41,40 @@ pub fn serve(live: &LiveProcess, caller: Caller, number: u64, request: Request) 
                     let row = row.map_err(|error| CallError::Internal(error.to_string()))?;
                     Ok((row.map(Box::new), view.position))
                 });
-                push_answer(&answers, caller, number, Response::Read(read));
+                respond(Response::Read(read));
             }),
         ),
         Request::Heartbeat(request) => replica.heartbeat(
             *request,
-            Box::new(move |answer| {
-                push_answer(&answers, caller, number, Response::Heartbeat(answer.map(Box::new)))
-            }),
+            Box::new(move |answer| respond(Response::Heartbeat(answer.map(Box::new)))),
         ),
-        Request::Poll(request) => replica.poll_task(
-            request,
-            Box::new(move |answer| push_answer(&answers, caller, number, Response::Poll(answer))),
-        ),
+        Request::Poll(request) => {
+            replica.poll_task(request, Box::new(move |answer| respond(Response::Poll(answer))))
+        }
         Request::NextShards(request) => {
             let done = move |answer: Result<_, _>| {
-                push_answer(&answers, caller, number, Response::NextShards(answer.map(Box::new)));
+                respond(Response::NextShards(answer.map(Box::new)));
             };
             replica.next_shards(request, Box::new(done));
         }
         Request::Kv(query) => {
-            let done = move |answer| push_answer(&answers, caller, number, Response::Kv(answer));
+            let done = move |answer| respond(Response::Kv(answer));
             queries::serve(replica, &live.recent_events, query, Box::new(done));
         }
         Request::Model(query) => {
             let replica = Arc::clone(replica);
+            return Some(Box::new(move || respond(Response::Model(model(&replica, &query)))));
+        }
+        Request::Download(id) => {
+            let replica = Arc::clone(replica);
             return Some(Box::new(move || {
-                let model = replica.open_model(&query).and_then(|mut opened| {
-                    Ok((opened.version, download_all(opened.download.as_mut())?))
-                });
-                push_answer(&answers, caller, number, Response::Model(model));
+                let opened = replica.open_artifact(&id);
+                respond(Response::Download(opened.and_then(|mut it| download_all(it.as_mut()))));
             }));
         }
         Request::Upload(upload) => {
             let (purpose, bytes) = *upload;
-            let done = move |uploaded: Result<Uploaded, CallError>| {
-                let ack = uploaded.and_then(ack_of);
-                push_answer(&answers, caller, number, Response::Upload(ack));
-            };
+            let done = move |uploaded| respond(upload_response(uploaded));
             upload_in_chunks(replica, purpose, &bytes, Box::new(done));
         }
     }
@@ -92,12 +85,19 @@ fn only_reply(mut replies: Vec<CommandReply>) -> Result<Box<CommandReply>, CallE
     replies.pop().map(Box::new).ok_or_else(|| CallError::Internal("no reply".to_owned()))
 }
 
-fn ack_of(uploaded: Uploaded) -> Result<Box<Ack>, CallError> {
+/// Returns the version and the bytes. Blocks.
+fn model(replica: &Replica, query: &ModelQuery) -> Result<(u64, Vec<u8>), CallError> {
+    let mut opened = replica.open_model(query)?;
+    Ok((opened.version, download_all(opened.download.as_mut())?))
+}
+
+fn upload_response(uploaded: Result<Uploaded, CallError>) -> Response {
     match uploaded {
-        Uploaded::Ack(ack) => Ok(Box::new(ack)),
-        Uploaded::Artifact { .. } | Uploaded::Value { .. } => {
-            Err(CallError::Internal("not a tensor".to_owned()))
+        Ok(Uploaded::Ack(ack)) => Response::Upload(Ok(Box::new(ack))),
+        Ok(Uploaded::Artifact { artifact_id, .. } | Uploaded::Value { artifact_id, .. }) => {
+            Response::Stored(artifact_id)
         }
+        Err(error) => Response::Upload(Err(error)),
     }
 }
 

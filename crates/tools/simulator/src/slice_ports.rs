@@ -4,6 +4,7 @@
 //! only if the port is gone or has a fault.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -11,6 +12,8 @@ use raftgrid_aggregation::slices::{SliceCall, SliceCallback, SliceClient, SliceE
 use raftgrid_aggregation::{Source, SourceError};
 use raftgrid_proto::v1::{SlicePort, SliceResponse, TrainSpec};
 use raftgrid_worker::holder::Holder;
+
+use crate::rng::mix;
 
 /// What is wrong with a port, for as long as it exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +26,10 @@ pub enum PortFault {
     WrongSlices,
     /// Its trainer dies when the fourth slice of a gradient is fetched.
     DiesDuringSum,
+    /// It sends its manifests. It never answers another call of a replica.
+    Silent,
+    /// Half of its answers are malformed, each in another way.
+    AnyAnswer,
     /// It changes a byte of each sum.
     WrongSums,
 }
@@ -31,7 +38,11 @@ type Port = (Weak<Holder>, PortFault);
 
 /// The ports by their address, which is a number.
 #[derive(Clone, Default)]
-pub struct SlicePorts(Arc<Mutex<BTreeMap<String, Port>>>);
+pub struct SlicePorts {
+    ports: Arc<Mutex<BTreeMap<String, Port>>>,
+    /// Counts the answers of ports with `AnyAnswer`.
+    answers: Arc<AtomicU64>,
+}
 
 /// A gradient in memory.
 pub struct Bytes(pub Vec<u8>);
@@ -49,7 +60,7 @@ impl Source for Bytes {
 impl SlicePorts {
     /// The port closes when the holder is dropped.
     pub fn open(&self, shards: u32, fault: PortFault) -> (Arc<Holder>, SlicePort) {
-        let mut ports = self.0.lock();
+        let mut ports = self.ports.lock();
         let address = ports.len().to_string();
         let holder = Arc::new(Holder::new(
             address.clone(),
@@ -61,7 +72,14 @@ impl SlicePorts {
     }
 
     pub fn has_died(&self, port: &SlicePort) -> bool {
-        self.0.lock().get(&port.address).is_some_and(|(holder, _)| holder.strong_count() == 0)
+        self.ports.lock().get(&port.address).is_some_and(|(holder, _)| holder.strong_count() == 0)
+    }
+
+    /// Whether the port accepts this call, and never answers it.
+    pub fn ignores(&self, port: &SlicePort, call: &SliceCall) -> bool {
+        let wants_manifest = matches!(call, SliceCall::Get(request) if request.manifest);
+        let fault = self.ports.lock().get(&port.address).map(|(_, fault)| *fault);
+        fault == Some(PortFault::Silent) && !wants_manifest
     }
 
     pub fn answer(
@@ -71,7 +89,7 @@ impl SlicePorts {
         from_replica: bool,
     ) -> Result<SliceResponse, SliceError> {
         if let (SliceCall::Get(request), Some((holder, PortFault::DiesDuringSum))) =
-            (&call, self.0.lock().get_mut(&port.address))
+            (&call, self.ports.lock().get_mut(&port.address))
             && request.index > 2
         {
             *holder = Weak::new();
@@ -80,7 +98,7 @@ impl SlicePorts {
             fault != PortFault::BehindNat && (from_replica || fault != PortFault::HiddenFromWorkers)
         };
         let found = self
-            .0
+            .ports
             .lock()
             .get(&port.address)
             .and_then(|(holder, fault)| Some((holder.upgrade()?, *fault)));
@@ -112,7 +130,35 @@ impl SlicePorts {
             // Two ports never make the same mistake.
             *byte ^= 1 + (port.address.parse::<u64>().unwrap_or(0) % 255) as u8;
         }
+        if fault == PortFault::AnyAnswer {
+            malform(&mut response, mix(self.answers.fetch_add(1, Ordering::Relaxed)));
+        }
         Ok(response)
+    }
+}
+
+/// Makes an answer invalid for half of the values of `random`.
+fn malform(response: &mut SliceResponse, random: u64) {
+    if let Some(manifest) = response.manifest.as_mut() {
+        match random % 16 {
+            0..=2 => manifest.total_bytes = u64::MAX,
+            3 => manifest.norm = f64::NAN,
+            4 => manifest.checksums.clear(),
+            5 => manifest.tensors.push(Default::default()),
+            6 => manifest.hyperparameters.push(1),
+            7 => response.clear_manifest(),
+            _ => {}
+        }
+    }
+    if let Some(slice) = response.slice.as_mut() {
+        match random % 10 {
+            0 => slice.pieces.push(Default::default()),
+            1 => slice.pieces.iter_mut().for_each(|piece| piece.values.push(0)),
+            2 => slice.pieces.iter_mut().for_each(|piece| piece.values.clear()),
+            3 => slice.pieces.iter_mut().for_each(|piece| piece.scales.push(0)),
+            4 => response.clear_slice(),
+            _ => {}
+        }
     }
 }
 

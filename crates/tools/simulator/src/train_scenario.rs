@@ -16,7 +16,7 @@ use raftgrid_aggregation::{
 };
 use raftgrid_proto::v1::{
     Combine, Command_oneof_kind as Kind, DagEdge, DagTask, JobSpec, LearningRateSchedule,
-    Optimizer, SubmitJob, TrainSpec,
+    Optimizer, SetGroupQuota, SubmitJob, TaskSpec, TrainSpec,
 };
 use raftgrid_proto::{aggregators, task_types};
 use raftgrid_state_machine::limits::RETAIN_ROUNDS_MIN;
@@ -39,6 +39,10 @@ const STEP: &str = "/fit";
 const BRANCH: &str = "-branch-";
 /// Retries of a trainer. The limit is high because faults end many attempts.
 const RETRIES_MAX: u32 = 50;
+/// The file that the trainers of some jobs write after the last round.
+pub const OUTPUT: &str = "model.bin";
+/// So many rounds fit into the quota of a job that has one.
+const ROUNDS_IN_QUOTA: u64 = 3;
 
 #[derive(Clone, Debug)]
 pub struct TrainScenario {
@@ -55,6 +59,14 @@ pub struct TrainScenario {
     pub is_deterministic: bool,
     /// The workers are its aggregators.
     pub sums_on_workers: bool,
+    /// Each shard keeps a number from one step to the next. Its gradients depend on it.
+    pub has_states: bool,
+    /// Its owner gives the script other arguments at some resumes.
+    pub changes_arguments: bool,
+    /// Its trainers write `OUTPUT`.
+    pub has_output: bool,
+    /// It is alone in a group with a quota.
+    pub has_quota: bool,
     pub optimizer: Optimizer,
     /// How contributions are combined, if the job's specification says so.
     combine_of_spec: Option<Combine>,
@@ -78,6 +90,18 @@ pub struct Expected {
     pub states: Vec<[u8; 32]>,
     /// The gradients by round and shard.
     pub gradients: Vec<Vec<[u8; 32]>>,
+    /// The size of a round: its gradients, the states of its shards, its update, its model, and the
+    /// optimizer's state.
+    pub round_bytes: u64,
+}
+
+/// The attempt of a trainer that computes a step.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Attempt {
+    /// Of its lease.
+    pub epoch: u64,
+    /// A hash of the script's arguments, or 0 if the job never changes them.
+    pub arguments: u64,
 }
 
 /// What a trainer sends as the gradient of a shard.
@@ -125,13 +149,19 @@ impl TrainScenario {
         let combine = rng.chance(400).then(|| combine(&mut rng));
         let in_spec = rng.chance(500);
         // Some jobs are long enough for a checkpoint.
-        let rounds = if rng.chance(200) { rng.between(6, 9) } else { rng.between(2, 5) };
+        let is_long = rng.chance(200);
+        let rounds = if is_long { rng.between(6, 9) } else { rng.between(2, 5) };
+        let has_states = rng.chance(300);
         Some(Self {
             name: name.to_owned(),
             shards,
             rounds,
             is_unruly: rest.starts_with(UNRULY),
             sums_on_workers,
+            has_states,
+            changes_arguments: rng.chance(if has_states { 600 } else { 100 }),
+            has_output: rng.chance(400),
+            has_quota: is_long && rng.chance(500),
             optimizer,
             combine_of_spec: combine.clone().filter(|_| in_spec),
             combine: combine.filter(|_| !in_spec),
@@ -159,6 +189,23 @@ impl TrainScenario {
         self.name.strip_suffix(STEP).map(str::to_owned)
     }
 
+    /// Returns who submits the job.
+    pub fn principal(&self) -> String {
+        if self.has_quota { format!("{}/owner", self.group()) } else { String::new() }
+    }
+
+    fn group(&self) -> String {
+        format!("lab-{:x}", self.seed)
+    }
+
+    /// Returns the command that limits the job's group to `ROUNDS_IN_QUOTA` rounds.
+    pub fn set_quota(&self) -> Kind {
+        let expected = self.expected(&BTreeMap::new()).expect("every scenario is valid");
+        let mut command = SetGroupQuota { group: self.group(), ..SetGroupQuota::default() };
+        command.mut_quota().artifact_bytes = ROUNDS_IN_QUOTA * expected.round_bytes;
+        Kind::set_group_quota(command)
+    }
+
     /// Returns the command that submits the job, or its pipeline.
     pub fn submit(&self) -> Kind {
         let mut own = self.spec();
@@ -173,10 +220,12 @@ impl TrainScenario {
         let mut after = step("after", "command");
         fit.task_data = own.task_data;
         fit.train = own.train;
+        fit.spec = own.task.clone();
+        let task = own.task.map(|it| TaskSpec { outputs: Default::default(), ..it });
         after.depends_on.push(DagEdge { name: fit.name.clone(), ..DagEdge::default() });
         let field_type = "dag".to_owned();
         let dag = vec![fit, after].into();
-        submit(JobSpec { name, field_type, dag, task: own.task, ..JobSpec::default() })
+        submit(JobSpec { name, field_type, dag, task, ..JobSpec::default() })
     }
 
     /// Returns the command that submits a job which begins at a round of this one, and gives the
@@ -205,7 +254,8 @@ impl TrainScenario {
             field_type: "train".to_owned(),
             ..JobSpec::default()
         };
-        spec.task_data = b"{\"script\":\"simulated.py\"}".to_vec();
+        spec.task_data = task_data(0);
+        spec.mut_task().outputs.extend(self.has_output.then(|| OUTPUT.to_owned()));
         spec.mut_task().set_max_retries(RETRIES_MAX);
         spec.mut_task().set_retries_given(true);
         // A high priority, so that the job runs while faults are injected and not only after them.
@@ -220,20 +270,23 @@ impl TrainScenario {
         self.tensor_file(&mut |_| number(&mut rng))
     }
 
-    /// Returns the gradient of a shard. It depends only on the model, the job's seed, the round and
-    /// the shard. Unless the job is deterministic, it also depends on the `epoch` of the attempt.
+    /// Returns the state of a shard after a step. It is 0 before the first one.
+    pub fn next_state(&self, state: u64, shard: u32, attempt: Attempt) -> u64 {
+        if self.has_states { mix(state ^ attempt.arguments ^ !u64::from(shard)) } else { 0 }
+    }
+
+    /// Returns the gradient of a shard. It depends on the epoch of the attempt only if the job
+    /// isn't deterministic.
     pub fn gradient(
         &self,
         model: &[u8],
         (round, shard): (u64, u32),
-        epoch: u64,
+        state: u64,
+        attempt: Attempt,
         payload: Payload,
     ) -> Vec<u8> {
-        let seed = shard_seed(
-            if self.is_deterministic { self.seed } else { self.seed ^ epoch },
-            round,
-            shard,
-        );
+        let noise = if self.is_deterministic { 0 } else { attempt.epoch };
+        let seed = shard_seed(self.seed ^ state ^ attempt.arguments ^ noise, round, shard);
         let mut rng = Rng::new(mix(if payload == Payload::Different { !seed } else { seed }));
         let tensor_file =
             TensorFile::parse(model).expect("a verified model must be a valid tensor file");
@@ -265,26 +318,38 @@ impl TrainScenario {
         layout.write_concatenated(&data).expect("each element must have four bytes")
     }
 
-    /// Returns the result of a run without faults. `epochs` has the attempt of each round and
+    /// Returns the result of a run without faults. `attempts` has the attempt of each round and
     /// shard. Fails if the scenario is invalid.
-    pub fn expected(&self, epochs: &BTreeMap<(u64, u32), u64>) -> Result<Expected, TrainError> {
+    pub fn expected(
+        &self,
+        attempts: &BTreeMap<(u64, u32), Attempt>,
+    ) -> Result<Expected, TrainError> {
         let combine =
             self.combine_of_spec.as_ref().or(self.combine.as_ref()).cloned().unwrap_or_default();
         let shards: Vec<u32> = (0..self.shards).collect();
         let mut model = self.first_model();
         let mut state = None;
+        let mut shard_states = vec![0; shards.len()];
         let mut expected = Expected { models: vec![sha256(&model)], ..Expected::default() };
         for round in 0..self.rounds {
             let rule = RoundRule::from_proto(&self.optimizer, &combine, round)?;
             let mut sum = Aggregator::with_rule(&model, state.as_deref(), &shards, rule)?;
             let mut digests = Vec::new();
-            for shard in &shards {
-                let epoch = epochs.get(&(round, *shard)).copied().unwrap_or(0);
-                let gradient = self.gradient(&model, (round, *shard), epoch, Payload::Correct);
+            let mut shard_bytes = 0;
+            for (shard, own) in shards.iter().zip(&mut shard_states) {
+                let attempt = attempts.get(&(round, *shard)).copied().unwrap_or_default();
+                let gradient =
+                    self.gradient(&model, (round, *shard), *own, attempt, Payload::Correct);
+                *own = self.next_state(*own, *shard, attempt);
+                shard_bytes = gradient.len() + size_of_val(own);
                 sum.add(*shard, self.weight(round, *shard), &gradient)?;
                 digests.push(sha256(&gradient));
             }
             let next = sum.finish()?;
+            // The update is about as large as a gradient.
+            let round_bytes =
+                (shards.len() + 1) * shard_bytes + next.model.len() + next.state.len();
+            expected.round_bytes = round_bytes as u64;
             expected.gradients.push(digests);
             expected.models.push(sha256(&next.model));
             expected.blake3s.push(blake3(&next.model));
@@ -294,6 +359,16 @@ impl TrainScenario {
         }
         Ok(expected)
     }
+}
+
+/// Returns the data of trainers whose script has this argument.
+pub fn task_data(argument: u64) -> Vec<u8> {
+    format!(r#"{{"script":"simulated.py","args":["{argument}"]}}"#).into_bytes()
+}
+
+/// Returns what a trainer writes into `OUTPUT`, and gives as its result, for the final model.
+pub fn output_of(model_digest: &[u8; 32]) -> String {
+    format!(r#"{{"model":"{:x}"}}"#, hash_bytes(model_digest))
 }
 
 /// Returns the part of a name that a job shares with its pipeline and its branches.
@@ -420,8 +495,11 @@ mod tests {
             .expect("a train job's name");
         let model = scenario.first_model();
         let all = [Payload::Correct, Payload::Different, Payload::NotFinite]
-            .map(|payload| scenario.gradient(&model, (1, 0), 7, payload));
+            .map(|payload| scenario.gradient(&model, (1, 0), 7, Attempt::default(), payload));
         assert!(scenario.is_unruly && all[0] != all[1] && all[0] != all[2] && all[1] != all[2]);
-        assert_eq!(all[0], scenario.gradient(&model, (1, 0), 7, Payload::Correct));
+        assert_eq!(
+            all[0],
+            scenario.gradient(&model, (1, 0), 7, Attempt::default(), Payload::Correct)
+        );
     }
 }

@@ -6,6 +6,9 @@
 //! send wrong gradients. If the workers are the job's aggregators, it offers its gradients, and
 //! takes updates from the slice ports of the others.
 
+mod output;
+mod shard_state;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -18,7 +21,7 @@ use raftgrid_proto::v1::{
     RowSpan, ShardStep, SlicePort, UpdateSlices,
 };
 use raftgrid_replica::ports::{CallError, GradientMeta, InitModelMeta, ModelQuery, Purpose};
-use raftgrid_worker::executor::LeaseId;
+use raftgrid_worker::executor::{Exit, LeaseId};
 use raftgrid_worker::holder::{CachedSums, Holder};
 use raftgrid_worker::update_slices;
 
@@ -26,9 +29,10 @@ use crate::calls::{Request, Response};
 use crate::check::Checks;
 use crate::digest::sha256;
 use crate::gradient_push::Push;
-use crate::rng::Rng;
+use crate::rng::{Rng, hash_bytes};
 use crate::slice_ports::{Bytes, PortFault, SlicePorts};
-use crate::train_scenario::{Payload, TrainScenario};
+use crate::train_scenario::{Attempt, Payload, TrainScenario};
+use shard_state::ShardState;
 
 /// How long the replica may hold a poll for shards.
 const POLL_WAIT_MS: u32 = 1_000;
@@ -57,7 +61,14 @@ enum Stage {
     Init,
     /// Fetches the next shards, or the model of the next shard.
     Fetch,
+    /// Uploads the state that this push will name.
+    StoreState(Box<Push>),
     Push(Box<Push>),
+    /// Loads this model, and uploads the output.
+    Output {
+        version: u64,
+        is_torn: bool,
+    },
 }
 
 /// The process of a trainer.
@@ -65,6 +76,8 @@ pub struct Trainer {
     lease: LeaseId,
     node_id: String,
     scenario: TrainScenario,
+    attempt: Attempt,
+    shard_state: ShardState,
     rng: Rng,
     stage: Stage,
     steps: VecDeque<ShardStep>,
@@ -81,7 +94,7 @@ pub struct Trainer {
     /// When it continues, unless a call is pending.
     due_ms: u64,
     call_pending: bool,
-    exit: Option<i32>,
+    exit: Option<Exit>,
 }
 
 impl Trainer {
@@ -90,6 +103,7 @@ impl Trainer {
         lease: LeaseId,
         node_id: String,
         scenario: TrainScenario,
+        task_data: &[u8],
         ports: SlicePorts,
         now_ms: u64,
         mut rng: Rng,
@@ -99,6 +113,8 @@ impl Trainer {
             PortFault::HiddenFromWorkers,
             PortFault::WrongSlices,
             PortFault::DiesDuringSum,
+            PortFault::Silent,
+            PortFault::AnyAnswer,
             PortFault::WrongSums,
         ];
         // A wrong sum is noticed only if every slice is summed twice.
@@ -111,7 +127,10 @@ impl Trainer {
         // Only these jobs can show a sum that outlives one of its gradients.
         let dies = !scenario.is_deterministic && rng.chance(FAULTY_PORT_SHARE);
         let fault = if dies { PortFault::DiesDuringSum } else { fault };
+        let arguments = if scenario.changes_arguments { hash_bytes(task_data) } else { 0 };
         Self {
+            attempt: Attempt { epoch: lease.epoch, arguments },
+            shard_state: ShardState::default(),
             holder: scenario.sums_on_workers.then(|| ports.open(scenario.shards, fault)),
             ports,
             unsliced_version: 0,
@@ -135,9 +154,22 @@ impl Trainer {
         if self.call_pending || self.exit.is_some() { u64::MAX } else { self.due_ms }
     }
 
-    /// Returns its exit code once it has ended.
-    pub fn exit(&self) -> Option<i32> {
-        self.exit
+    /// Returns how it has ended.
+    pub fn exit(&self) -> Option<Exit> {
+        self.exit.clone()
+    }
+
+    fn fail(&mut self) {
+        self.exit = Some(Exit { code: 1, reason: "exit code 1".to_owned(), ..Exit::default() });
+    }
+
+    fn has_model(&self, wanted: u64) -> bool {
+        self.model.as_ref().is_some_and(|(version, _)| *version == wanted)
+    }
+
+    fn end_step(&mut self) {
+        self.steps.pop_front();
+        self.shard_state = ShardState::default();
     }
 
     /// Returns the push that is in progress. If the process dies, the machine's worker may still
@@ -145,7 +177,7 @@ impl Trainer {
     pub fn push(&self) -> Option<&Push> {
         match &self.stage {
             Stage::Push(push) if self.call_pending => Some(push),
-            Stage::Push(_) | Stage::Init | Stage::Fetch => None,
+            _ => None,
         }
     }
 
@@ -157,7 +189,9 @@ impl Trainer {
         let request = match &self.stage {
             Stage::Init => self.init(),
             Stage::Push(push) => self.push_request(push),
-            Stage::Fetch => match self.steps.front() {
+            Stage::StoreState(push) => self.store_state_request(push),
+            Stage::Output { version, is_torn } => self.output_request(*version, *is_torn),
+            Stage::Fetch => match self.steps.front().cloned() {
                 None => Request::NextShards(NextShardsRequest {
                     job_id: self.scenario.name.clone(),
                     task_id: self.lease.task_id.clone(),
@@ -165,15 +199,14 @@ impl Trainer {
                     wait_ms: POLL_WAIT_MS,
                     ..NextShardsRequest::default()
                 }),
-                Some(step)
-                    if self.model.as_ref().is_some_and(|(version, _)| *version == step.round) =>
-                {
-                    let step = step.clone();
-                    self.compute(&step, checks);
-                    self.due_ms = now_ms + self.rng.around(compute_ms);
-                    return None;
+                Some(step) => {
+                    let Some(request) = self.missing_input(&step) else {
+                        self.compute(&step, checks);
+                        self.due_ms = now_ms + self.rng.around(compute_ms);
+                        return None;
+                    };
+                    request
                 }
-                Some(step) => self.model_request(step.round),
             },
         };
         self.call_pending = true;
@@ -234,7 +267,7 @@ impl Trainer {
             checks.add_violation(format!(
                 "model {version} of {job} was served with wrong bytes, as {part:?}"
             ));
-            self.exit = Some(1);
+            self.fail();
         }
         self.model = Some((version, model));
         self.state = state;
@@ -292,6 +325,8 @@ impl Trainer {
                 weight_bits: push.weight.to_bits(),
                 metrics_json: format!("{{\"loss\":{}}}", push.shard),
                 rows: Some(rows_of(push.round, push.shard)).into(),
+                shard_state_artifact: push.state_artifact.clone(),
+                replayed_rounds: push.replayed_rounds,
                 ..GradientDescription::default()
             },
             offered_digest: push.is_offer.then_some(push.digest),
@@ -302,6 +337,7 @@ impl Trainer {
     }
 
     fn compute(&mut self, step: &ShardStep, checks: &mut Checks) {
+        checks.training.attempts.insert(self.attempt.epoch, self.attempt);
         let cursor = step.get_rows().first;
         if cursor != rows_of(step.round, step.shard).first {
             let round = step.round;
@@ -325,7 +361,8 @@ impl Trainer {
 
     fn prepare(&mut self, round: u64, shard: u32, payload: Payload, is_repeat: bool) {
         let Some((_, model)) = &self.model else { return };
-        let bytes = self.scenario.gradient(model, (round, shard), self.lease.epoch, payload);
+        let state = self.shard_state.value;
+        let bytes = self.scenario.gradient(model, (round, shard), state, self.attempt, payload);
         let job = self.scenario.name.clone();
         let weight = self.scenario.weight(round, shard);
         let digest = sha256(&bytes);
@@ -334,8 +371,20 @@ impl Trainer {
         let is_offer = holder.is_some_and(|(it, _)| {
             it.hold(round, &digest, layout, Arc::new(Bytes(bytes.clone()))).is_ok()
         });
-        let push = Push { job, round, shard, digest, payload, is_repeat, is_offer, bytes, weight };
-        self.stage = Stage::Push(Box::new(push));
+        let push = Push {
+            job,
+            round,
+            shard,
+            digest,
+            payload,
+            is_repeat,
+            is_offer,
+            bytes,
+            weight,
+            state_artifact: String::new(),
+            replayed_rounds: 0,
+        };
+        self.stage = self.stage_of(Box::new(push));
     }
 
     /// Handles an answer, or `None` if there was none in time.
@@ -348,14 +397,14 @@ impl Trainer {
         self.call_pending = false;
         self.due_ms = now_ms;
         if self.holder.as_ref().is_some_and(|(_, port)| self.ports.has_died(port)) {
-            return self.exit = Some(1);
+            return self.fail();
         }
         match response {
             Some(Response::NextShards(Ok(answer))) => {
                 self.steps = answer.steps.iter().cloned().collect();
                 self.holder.iter().for_each(|(holder, _)| holder.release(answer.rounds_committed));
                 if answer.finished {
-                    self.exit = Some(0);
+                    self.end_training(answer);
                 }
             }
             Some(Response::Model(Ok((version, bytes)))) => {
@@ -369,6 +418,16 @@ impl Trainer {
             {
                 self.model = None
             }
+            // A step is too old if its inputs are gone. If it isn't, the run doesn't converge.
+            Some(
+                Response::Download(Err(CallError::NotFound(_)))
+                | Response::Model(Err(CallError::NotFound(_))),
+            ) if self.scenario.has_states || self.scenario.has_quota => {
+                self.end_step();
+                self.failed(now_ms, None, checks);
+            }
+            Some(Response::Download(Ok(bytes))) => self.receive_state(bytes),
+            Some(Response::Stored(artifact_id)) => self.handle_stored(*artifact_id),
             Some(Response::Upload(Ok(ack))) => self.handle_ack(now_ms, ack, checks),
             Some(
                 Response::Command(_)
@@ -377,10 +436,19 @@ impl Trainer {
                 | Response::Poll(_)
                 | Response::Kv(_),
             ) => {}
-            Some(failed @ (Response::NextShards(_) | Response::Model(_) | Response::Upload(_))) => {
-                self.failed(now_ms, failed.error(), checks);
-            }
+            Some(failed) => self.failed(now_ms, failed.error(), checks),
             None => self.failed(now_ms, None, checks),
+        }
+    }
+
+    fn handle_stored(&mut self, artifact_id: u64) {
+        match std::mem::replace(&mut self.stage, Stage::Fetch) {
+            Stage::StoreState(mut push) => {
+                push.state_artifact = artifact_id.to_string();
+                self.stage = Stage::Push(push);
+            }
+            Stage::Output { is_torn, .. } => self.output_stored(artifact_id, is_torn),
+            Stage::Init | Stage::Fetch | Stage::Push(_) => unreachable!("these get an Ack"),
         }
     }
 
@@ -395,7 +463,12 @@ impl Trainer {
                 | CallError::Unknown
                 | CallError::NotLeader { .. },
             ) => self.due_ms = now_ms + RETRY_PAUSE_MS + self.rng.around(RETRY_PAUSE_MS),
-            Some(CallError::StaleLease(_)) => self.exit = Some(1),
+            Some(CallError::StaleLease(_)) => self.fail(),
+            Some(_) if self.lease.epoch < checks.training.restored_position => self.fail(),
+            // A later attempt has completed, so its output is fixed.
+            Some(CallError::Precondition(_)) if matches!(self.stage, Stage::Output { .. }) => {
+                self.fail()
+            }
             Some(
                 error @ (CallError::Invalid(_)
                 | CallError::Precondition(_)
@@ -410,18 +483,18 @@ impl Trainer {
                     "a valid call of {} was refused: {error}",
                     self.lease.task_id
                 ));
-                self.exit = Some(1);
+                self.fail();
             }
         }
     }
 
     fn handle_ack(&mut self, now_ms: u64, ack: &Ack, checks: &mut Checks) {
         if ack.failure == FailureReason::REASON_STALE_LEASE {
-            self.exit = Some(1);
+            self.fail();
             return;
         }
         match std::mem::replace(&mut self.stage, Stage::Fetch) {
-            Stage::Fetch => {}
+            Stage::Fetch | Stage::StoreState(_) | Stage::Output { .. } => {}
             Stage::Init => self.model_acked(ack, checks),
             Stage::Push(push) => self.push_acked(now_ms, &push, ack, checks),
         }
@@ -468,7 +541,7 @@ impl Trainer {
                 // The script continues and sends the correct gradient.
                 return self.prepare(push.round, push.shard, Payload::Correct, false);
             }
-            (Payload::NotFinite, AckOutcome::ACK_REJECTED) => self.exit = Some(1),
+            (Payload::NotFinite, AckOutcome::ACK_REJECTED) => self.fail(),
             (Payload::Correct | Payload::Different | Payload::NotFinite, outcome) => {
                 checks.add_violation(format!(
                     "unexpected answer {outcome:?} to {}: {}",
@@ -477,7 +550,7 @@ impl Trainer {
                 ));
             }
         }
-        self.steps.pop_front();
+        self.end_step();
     }
 
     /// Different bytes would count if they followed an offer that is withdrawn.
@@ -489,6 +562,6 @@ impl Trainer {
         if !push.is_repeat && self.rng.chance(REPEAT_SHARE) {
             return self.prepare(push.round, push.shard, Payload::Correct, true);
         }
-        self.steps.pop_front();
+        self.end_step();
     }
 }

@@ -346,7 +346,7 @@ impl Worker {
             }
             Output::Launch { lease, task } => {
                 match TrainScenario::new(&task.job_id).filter(|_| task.task_type == "train") {
-                    Some(scenario) => self.launch_trainer(now, lease, scenario),
+                    Some(scenario) => self.launch_trainer(now, lease, scenario, &task.task_data),
                     None => self.launch(now, lease),
                 }
             }
@@ -443,6 +443,7 @@ fn report_command(node_id: &str, lease: &LeaseId, report: &Report) -> Command {
         exit_code: report.exit_code,
         reason: report.reason.clone(),
         digest: report_digest(report.status, &report.result_data),
+        output_artifacts: report.output_artifacts.clone().into(),
         ..ReportResult::default()
     }))
 }

@@ -204,6 +204,15 @@ const CASES: &[TestCase] = &[
         add_faults: training,
     },
     TestCase {
+        holds: "a change of arguments never reaches a step that is replayed",
+        mutant: "replay_with_new_arguments",
+        nodes: 1,
+        add_faults: |plan, rng| {
+            training(plan, rng);
+            plan.interruption = 500;
+        },
+    },
+    TestCase {
         holds: "a range at an older revision returns the keys of that revision",
         mutant: "replaced_version_read",
         nodes: 3,

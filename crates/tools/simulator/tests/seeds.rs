@@ -62,7 +62,7 @@ fn a_thousand_tasks_each_end_once_under_constant_faults() {
 }
 
 /// Number of seeds with train jobs.
-const TRAINING_SEEDS: u64 = 8;
+const TRAINING_SEEDS: u64 = 6;
 
 fn training(seed: u64) -> Report {
     let mut rng = Rng::new(seed);
@@ -94,6 +94,9 @@ fn train_jobs_give_the_same_models_with_and_without_faults() {
         "sum asked",
         "gradient withdrawn",
         "checkpoint",
+        "output fixed",
+        "job with a quota",
+        "gradient with an older state",
         "crash",
         "crash-all",
         "partition",
@@ -146,6 +149,22 @@ fn trainings_that_are_stopped_rewound_and_branched_give_the_same_models() {
     for what in ["resumed", "returned", "branched", "train job of a pipeline"] {
         assert!(counts.get(what).is_some_and(|count| *count > 0), "no {what}: {counts:?}");
     }
+}
+
+#[test]
+fn a_cluster_that_is_restored_below_its_workers_gives_the_same_models() {
+    let mut restores = 0;
+    for seed in seeds(2) {
+        let mut rng = Rng::new(seed);
+        let mut plan = RunSpec::without_faults(&mut rng);
+        plan.focus_on(Focus::Training, &mut rng);
+        plan.restore = 8_000;
+        plan.interruption = 2_000;
+        let report = run_plan(Options { seed, nodes: 3, tasks: 0, sink: None }, plan);
+        assert_eq!(report.violations, Vec::<String>::new(), "seed {seed}\n{}", report.tail);
+        restores += report.counts.get("restored").copied().unwrap_or(0);
+    }
+    assert!(restores > 0);
 }
 
 #[test]

@@ -57,6 +57,15 @@ impl Checks {
         &self.violations
     }
 
+    /// Checks and forgets what clients have seen, because a restore ends their cluster.
+    pub fn end_cluster(&mut self) {
+        self.check_history();
+        let old = std::mem::take(self);
+        self.training = old.training;
+        self.cancel_requests = old.cancel_requests;
+        self.violations = old.violations;
+    }
+
     /// Checks election safety: each term has at most one leader.
     pub fn check_status(&mut self, status: &Status) {
         if status.role != Role::Leader {

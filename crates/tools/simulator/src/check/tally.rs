@@ -38,6 +38,8 @@ pub fn tally(rows: &dyn Rows) -> Result<BTreeMap<&'static str, u64>, RowsError> 
                 );
             }
             add("train job of a pipeline", u64::from(row.parent_sequence != 0));
+            add("output fixed", row.get_job().outputs.len() as u64);
+            add("job with a quota", u64::from(!row.get_job().principal.is_empty()));
             jobs.push(row.clone());
         }
         add("gang placed", u64::from(row.get_job().gang_generation > 0));
@@ -51,6 +53,8 @@ pub fn tally(rows: &dyn Rows) -> Result<BTreeMap<&'static str, u64>, RowsError> 
                 "gradient withdrawn",
                 refused.filter(|one| one.outcome == "WITHDRAWN").count() as u64,
             );
+            let unstored = ledger.iter().filter(|row| row.get_description().replayed_rounds > 0);
+            add("gradient with an older state", unstored.count() as u64);
             let in_last_entry = gradients_in_last_entry(rows, job, round)?;
             add("round committed with a gradient", u64::from(in_last_entry > 0));
             add("round committed with several gradients", u64::from(in_last_entry > 1));

@@ -7,11 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftgrid_proto::outputs::artifact_of;
 use raftgrid_proto::v1::{Ack, AuditJobResponse, Job, JobPhase, JobRow};
 use raftgrid_state_machine::{Rows, RowsError, views};
 
+use crate::digest::sha256;
 use crate::gradient_push::Push;
-use crate::train_scenario::{Expected, SITES, TrainScenario};
+use crate::train_scenario::{Attempt, Expected, OUTPUT, SITES, TrainScenario, output_of};
 
 /// Job, round and shard.
 pub type Pair = (String, u64, u32);
@@ -29,7 +31,7 @@ pub struct AckedGradient {
 /// What trainers learned from their Acks.
 #[derive(Debug, Default)]
 pub struct Training {
-    acks: BTreeMap<Pair, [u8; 32]>,
+    acks: BTreeMap<Pair, AckedGradient>,
     new_acks: Vec<AckedGradient>,
     /// Jobs for which a gradient with NaN was sent. Two refusals for a shard end a job, so there is
     /// only one per job.
@@ -38,6 +40,10 @@ pub struct Training {
     pub interrupted: BTreeSet<String>,
     /// Jobs that may have returned to an earlier round, which discards acknowledged gradients.
     pub rewound: BTreeSet<String>,
+    /// The attempts that have computed a gradient, by the epoch of their lease.
+    pub attempts: BTreeMap<u64, Attempt>,
+    /// The log position at which the last restored cluster began, or 0.
+    pub restored_position: u64,
 }
 
 impl Training {
@@ -45,9 +51,16 @@ impl Training {
     pub fn handle_ack(&mut self, push: &Push, ack: &Ack) {
         if ack.success {
             let pair = (push.job.clone(), push.round, push.shard);
-            self.acks.insert(pair.clone(), push.digest);
-            self.new_acks.push(AckedGradient { pair, digest: push.digest, position: ack.position });
+            let acked = AckedGradient { pair, digest: push.digest, position: ack.position };
+            self.acks.insert(acked.pair.clone(), acked.clone());
+            self.new_acks.push(acked);
         }
+    }
+
+    /// Forgets the gradients that a backup at this log position doesn't have.
+    pub fn forget_after(&mut self, position: u64) {
+        self.acks.retain(|_, acked| acked.position <= position);
+        self.new_acks.clear();
     }
 
     /// Returns the gradients that were acknowledged since the last call.
@@ -78,12 +91,13 @@ impl Training {
     ) -> Result<Vec<String>, RowsError> {
         let job = row.get_job();
         let mut broken = self.lost(rows, job)?;
-        let mut epochs = BTreeMap::new();
+        let mut attempts = BTreeMap::new();
         for round in job.first_round..job.rounds_committed {
             let ledger = views::contributions(rows, &scenario.name, round)?;
-            epochs.extend(ledger.iter().map(|row| ((round, row.shard), row.epoch)));
+            attempts
+                .extend(ledger.iter().map(|row| ((round, row.shard), self.attempts[&row.epoch])));
         }
-        let expected = match scenario.expected(&epochs) {
+        let expected = match scenario.expected(&attempts) {
             Ok(expected) => expected,
             Err(error) => return Ok(vec![format!("its scenario is invalid: {error}")]),
         };
@@ -104,9 +118,12 @@ impl Training {
                 if row.optimizer_state_digest != expected.states[expected.states.len() - 1] {
                     broken.push("its last state is not that of the undisturbed run".to_owned());
                 }
+                if scenario.has_output {
+                    broken.extend(check_output(rows, job, &expected)?);
+                }
             }
             JobPhase::JOB_REJECTED if may_be_refused => {}
-            phase => broken.push(format!("it ended in phase {phase:?}: {}", job.reason)),
+            phase => broken.push(format!("it ended in phase {phase:?}: {}", describe(rows, row)?)),
         }
         match views::audit(rows, &job.job_id, false)? {
             Some(audit) => broken.extend(check_audit(&audit, scenario)),
@@ -120,7 +137,7 @@ impl Training {
         let mut broken = Vec::new();
         let first = (job.job_id.clone(), job.first_round, 0);
         let of_job = self.acks.range(first..).take_while(|((id, ..), _)| *id == job.job_id);
-        for ((job, round, shard), digest) in of_job {
+        for ((job, round, shard), AckedGradient { digest, .. }) in of_job {
             let there = views::contributions(rows, job, *round)?;
             if !there.iter().any(|row| row.shard == *shard && row.digest == digest) {
                 broken.push(format!(
@@ -130,6 +147,35 @@ impl Training {
         }
         Ok(broken)
     }
+}
+
+/// Checks what the user takes away: both the output and the result come from the final model.
+fn check_output(rows: &dyn Rows, job: &Job, expected: &Expected) -> Result<Vec<String>, RowsError> {
+    let right = expected.models.last().map(output_of).unwrap_or_default();
+    let output = views::find_artifact(rows, &artifact_of(&job.job_id, OUTPUT))?;
+    let mut broken = Vec::new();
+    if output.is_none_or(|row| row.digest != sha256(right.as_bytes())) {
+        broken.push("its output is not that of the undisturbed run".to_owned());
+    }
+    if job.result_json != right {
+        broken.push(format!("its result is {}, and not {right}", job.result_json));
+    }
+    Ok(broken)
+}
+
+/// Returns the rows that explain why a job hasn't completed.
+fn describe(rows: &dyn Rows, row: &JobRow) -> Result<String, RowsError> {
+    let job = row.get_job();
+    let mut text = format!("{}\n{row:?}", job.reason);
+    for contribution in views::contributions(rows, &job.job_id, job.rounds_committed)? {
+        text += &format!("\n{contribution:?}");
+    }
+    for trainer in 0..job.get_spec().get_train().trainers {
+        let task_id = format!("{}/trainer-{trainer}", job.job_id);
+        let summary = views::explain_task(rows, &task_id)?.unwrap_or_default().summary;
+        text += &format!("\n{task_id}: {summary}");
+    }
+    Ok(text)
 }
 
 /// Returns the train jobs, except those that a rewind has replaced.

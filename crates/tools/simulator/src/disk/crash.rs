@@ -113,6 +113,15 @@ impl SimDisk {
         true
     }
 
+    /// Makes all writes to the state tables durable.
+    pub fn flush_tables(&self) {
+        for body in self.lock().inodes.values_mut() {
+            if let Inode::Dir(Dir { db: Some(Db::State(rows)), .. }) = body {
+                rows.flush(rows.pending.len());
+            }
+        }
+    }
+
     /// Continues the background flush of the state tables. Returns whether it is still running.
     pub fn continue_flush(&self) -> bool {
         let mut medium = self.lock();

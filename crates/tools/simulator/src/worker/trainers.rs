@@ -10,7 +10,7 @@ use crate::train_scenario::TrainScenario;
 use crate::trainer::Trainer;
 
 /// How long uploads of model 0 and of gradients wait for an Ack.
-const UPLOAD_MS: u64 = 5_000;
+const UPLOAD_MS: u64 = raftgrid_replica::limits::HOLDER_PROBE_MS + 2_000;
 /// Maximum number of dead trainers' pushes that a machine keeps.
 const ORPHANED_PUSHES_MAX: usize = 8;
 /// Duration of a gradient's computation when all processes end quickly, in milliseconds.
@@ -96,21 +96,26 @@ impl Worker {
     ) {
         let Some(trainer) = self.trainers.get_mut(lease) else { return };
         trainer.handle_response(now, response, checks);
-        if let (Some(code), Some((at, exit))) = (trainer.exit(), self.processes.get_mut(lease)) {
-            let reason = if code == 0 { String::new() } else { format!("exit code {code}") };
-            *at = now;
-            *exit = Exit { code, reason, ..Exit::default() };
+        if let (Some(exit), Some(process)) = (trainer.exit(), self.processes.get_mut(lease)) {
+            *process = (now, exit);
         }
     }
 
     /// Starts a trainer. It ends when its job has no more work for it.
-    pub(super) fn launch_trainer(&mut self, now: u64, lease: LeaseId, scenario: TrainScenario) {
+    pub(super) fn launch_trainer(
+        &mut self,
+        now: u64,
+        lease: LeaseId,
+        scenario: TrainScenario,
+        task_data: &[u8],
+    ) {
         self.launched.push(lease.clone());
         self.processes.insert(lease.clone(), (u64::MAX, Exit::default()));
         let trainer = Trainer::new(
             lease.clone(),
             self.id(),
             scenario,
+            task_data,
             self.slice_ports.clone(),
             now,
             self.rng.split(),

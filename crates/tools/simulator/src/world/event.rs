@@ -76,10 +76,11 @@ pub(super) enum Fault {
     WorkerPause,
     WorkerLeave,
     Interruption,
+    Restore,
 }
 
 impl Fault {
-    pub(super) const ALL: [Self; 18] = [
+    pub(super) const ALL: [Self; 19] = [
         Self::Partition,
         Self::Crash,
         Self::CrashAll,
@@ -98,6 +99,7 @@ impl Fault {
         Self::WorkerPause,
         Self::WorkerLeave,
         Self::Interruption,
+        Self::Restore,
     ];
 
     pub(super) fn interval_ms(self, plan: &RunSpec) -> MeanIntervalMs {
@@ -120,6 +122,7 @@ impl Fault {
             Self::WorkerPause => plan.worker_pause,
             Self::WorkerLeave => plan.worker_leave,
             Self::Interruption => plan.interruption,
+            Self::Restore => plan.restore,
         }
     }
 
@@ -144,6 +147,7 @@ impl Fault {
             Self::WorkerPause => "worker-pause",
             Self::WorkerLeave => "worker-leave",
             Self::Interruption => "interruption",
+            Self::Restore => "backup or restore",
         }
     }
 }

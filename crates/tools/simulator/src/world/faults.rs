@@ -89,6 +89,7 @@ impl World {
             }
             Fault::WorkerLeave => self.shut_down_worker(),
             Fault::Interruption => self.interrupt_trainings(),
+            Fault::Restore => self.back_up_or_restore(),
         }
     }
 

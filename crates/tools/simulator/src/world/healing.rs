@@ -1,7 +1,7 @@
 //! Ends all faults and checks that the cluster converges in time.
 
 use raftgrid_os::clock::Clock;
-use raftgrid_proto::v1::{JobPhase, TaskStatus};
+use raftgrid_proto::v1::TaskStatus;
 use raftgrid_raft_driver::{Role, Status};
 use raftgrid_state_machine::{Rows, RowsError, views};
 
@@ -47,8 +47,9 @@ impl World {
         for node in down {
             self.enqueue_after(1_000, Event::Start { node });
         }
-        for client in &mut self.clients {
-            client.finish();
+        for number in 0..self.clients.len() {
+            self.clients[number].finish();
+            self.enqueue_wake(Caller::Client(number), now);
         }
         for client in &mut self.kv_clients {
             client.finish();
@@ -189,11 +190,7 @@ impl World {
         let mut live = None;
         let looked = views::job_rows(view.rows.as_ref(), |row| {
             let job = row.get_job();
-            let goes_on = matches!(
-                job.phase,
-                JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED
-            );
-            live = goes_on
+            live = (!job.phase.is_over())
                 .then(|| format!("job {} has not ended: {:?}, {job:?}", job.job_id, job.phase));
             live.is_none()
         });

@@ -7,6 +7,7 @@
 //! - `traffic` and `peer_calls` deliver messages and calls.
 //! - `workers` runs the workers, `kv` the clients of keys, and `tokens` the client of tokens.
 //! - `faults` injects faults, and `members` changes the membership.
+//! - `restores` replaces the cluster by one from a backup.
 //! - `healing` ends the faults and checks that everything converges.
 //! - `owners` interrupts train jobs, and `training` checks their artifacts.
 //! - `emptying` deletes everything at the end.
@@ -20,6 +21,7 @@ mod kv;
 mod members;
 mod owners;
 mod peer_calls;
+mod restores;
 mod tokens;
 mod traffic;
 mod training;
@@ -132,6 +134,7 @@ pub struct World {
     checks: Checks,
     slice_ports: SlicePorts,
     changes: Changes,
+    backup: Option<restores::Backup>,
     healing: bool,
     /// When the faults ended.
     healed_us: u64,
@@ -221,6 +224,7 @@ impl World {
             checks: Checks::default(),
             slice_ports,
             changes: Changes::default(),
+            backup: None,
             healing: false,
             healed_us: 0,
             converged_until_us: 0,

@@ -9,7 +9,7 @@ use raftgrid_state_machine::{Rows, RowsError};
 
 use super::World;
 use crate::check::training::train_jobs;
-use crate::train_scenario::TrainScenario;
+use crate::train_scenario::{TrainScenario, task_data};
 
 /// Most jobs that one interruption touches.
 const JOBS_PER_INTERRUPTION: usize = 2;
@@ -41,14 +41,17 @@ impl World {
         }
         self.checks.training.interrupted.insert(job_id.clone());
         // A new job lacks the ledger before its origin, with the attempts that have computed the
-        // gradients.
-        let may_return = scenario.is_deterministic && !scenario.is_unruly;
+        // gradients. A quota has room for only one job.
+        let may_return = scenario.is_deterministic
+            && !scenario.is_unruly
+            && !scenario.changes_arguments
+            && !scenario.has_quota;
         let kept = self
             .rng
             .pick(&job.kept_rounds)
             .copied()
             .filter(|round| may_return && *round < scenario.rounds);
-        let is_running = matches!(job.phase, JobPhase::JOB_INIT | JobPhase::JOB_RUNNING);
+        let is_running = !job.phase.is_over() && job.phase != JobPhase::JOB_PAUSED;
         Some(match (kept, is_running, self.rng.below(4)) {
             (Some(round), _, 0) => scenario.submit_branch(round, self.sequence),
             (Some(round), false, 1 | 2) => {
@@ -60,6 +63,12 @@ impl World {
                 ..CancelJob::default()
             }),
             (_, true, _) => Kind::stop_job(StopJob { job_id, ..StopJob::default() }),
+            (_, false, 0..=2) if scenario.changes_arguments => {
+                let mut command = ResumeJob { job_id, ..ResumeJob::default() };
+                command.mut_changes().rounds = scenario.rounds;
+                command.mut_changes().task_data = task_data(self.sequence);
+                Kind::resume_job(command)
+            }
             (_, false, _) => match pipeline {
                 Some(pipeline) => resume(pipeline, 0, 0),
                 None => resume(job_id, if self.rng.chance(500) { scenario.rounds } else { 0 }, 0),
@@ -71,8 +80,9 @@ impl World {
     pub(super) fn resume_trainings(&mut self) -> Option<String> {
         let (leader, mut jobs) = self.trainings_at_leader()?;
         jobs.retain(|(job, scenario)| {
-            let by_owner = matches!(job.phase, JobPhase::JOB_COMPLETED | JobPhase::JOB_CANCELLED);
-            by_owner && job.rounds_committed < scenario.rounds
+            let is_short = job.rounds_committed < scenario.rounds;
+            job.phase == JobPhase::JOB_CANCELLED
+                || (job.phase == JobPhase::JOB_COMPLETED && is_short)
         });
         self.checks.training.interrupted.extend(jobs.iter().map(|(job, _)| job.job_id.clone()));
         self.propose(

@@ -1,5 +1,5 @@
 //! Calls of replicas: read indexes, forwarded proposals, fragments and slices. Each call gets
-//! exactly one answer, at the latest when it times out.
+//! exactly one answer, at the latest when it times out. Only a silent port gives none.
 
 use raftgrid_aggregation::slices::SliceCall;
 use raftgrid_replica::ports::CallError;
@@ -31,6 +31,12 @@ impl World {
                 PeerRequest::Slice(ref call) if matches!(call.1, SliceCall::Sum(_)) => "sum asked",
                 PeerRequest::Slice(_) => "slice asked",
             });
+            if let PeerRequest::Slice(call) = &request
+                && self.slice_ports.ignores(&call.0, &call.1)
+            {
+                self.count("slice call ignored");
+                continue;
+            }
             for at in self.network.arrivals(self.now_us, node, to) {
                 self.enqueue(
                     at,

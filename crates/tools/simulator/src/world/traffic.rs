@@ -173,6 +173,7 @@ impl World {
             | Request::Read(_)
             | Request::Poll(_)
             | Request::NextShards(_)
+            | Request::Download(_)
             | Request::Model(_)
             | Request::Kv(_) => "late report",
         });
@@ -318,6 +319,7 @@ fn may_be_late(request: &Request) -> bool {
         Request::Read(_)
         | Request::Poll(_)
         | Request::NextShards(_)
+        | Request::Download(_)
         | Request::Model(_)
         | Request::Kv(_) => false,
     }
@@ -339,6 +341,7 @@ fn refused(request: &Request) -> Response {
         Request::NextShards(_) => Response::NextShards(Err(gone())),
         Request::Model(_) => Response::Model(Err(gone())),
         Request::Upload(_) => Response::Upload(Err(gone())),
+        Request::Download(_) => Response::Download(Err(gone())),
         Request::Kv(_) => Response::Kv(Err(gone())),
     }
 }

@@ -30,6 +30,12 @@ impl Outputs {
     pub(super) fn of_task(rows: &dyn Rows, task: &TaskRow) -> Result<Self, RowsError> {
         let mut outputs = Self::default();
         outputs.add(rows, task)?;
+        if raftgrid_base::mutant::on("output_of_any_attempt") && outputs.has_completed_task {
+            for mut other in read::tasks_of_job(rows, task.job_sequence)? {
+                other.mut_task().status = TaskStatus::COMPLETED;
+                outputs.add(rows, &other)?;
+            }
+        }
         Ok(outputs)
     }
 

@@ -48,6 +48,9 @@ pub(super) fn trim(
         share / round_bytes.max(1),
         share / model_bytes.max(1),
     )?;
+    if raftgrid_base::mutant::on("history_ignores_quota") {
+        return Ok(Trimming::Finished);
+    }
     make_room(machine, job_row, round_bytes)
 }
 

@@ -22,7 +22,9 @@ pub(crate) fn apply(
     for shard in 0..old.get_train().shards {
         let last =
             views::previous_contribution(&machine.rows, job_row, job.rounds_committed + 1, shard)?;
-        if last.get_description().replayed_rounds > 0 && last.later_state_artifact.is_empty() {
+        let must_replay =
+            last.get_description().replayed_rounds > 0 && last.later_state_artifact.is_empty();
+        if must_replay && !raftgrid_base::mutant::on("replay_with_new_arguments") {
             let id = &job.job_id;
             let way_out = match job.kept_rounds.last() {
                 Some(round) => format!("add --from-round {round}"),
