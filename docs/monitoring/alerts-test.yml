@@ -433,6 +433,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'raftgrid_train_faulty_node_state{job="controld", job_id="digits", node="gpu-3"}'
+        values: _ _ 1x5
+    alert_rule_test:
+      - {alertname: RaftgridNodeFaulty, eval_time: 1m}
+      - alertname: RaftgridNodeFaulty
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: "critical", job_id: "digits", node: "gpu-3"}
+            exp_annotations:
+              summary: "A node has computed a wrong gradient, and the job's model may contain it."
+
+  - interval: 1m
+    input_series:
       - series: 'raftgrid_role_state{job="controld", instance="a:1", role="leader"}'
         values: 1x90
       - series: 'raftgrid_jobs_count{job="controld", instance="a:1", state="paused"}'
@@ -452,19 +465,6 @@ tests:
         values: 1x90
     alert_rule_test:
       - {alertname: RaftgridJobPaused, eval_time: 30m}
-
-  - interval: 1m
-    input_series:
-      - series: 'raftgrid_train_faulty_node_state{job="controld", job_id="digits", node="gpu-3"}'
-        values: _ _ 1x5
-    alert_rule_test:
-      - {alertname: RaftgridNodeFaulty, eval_time: 1m}
-      - alertname: RaftgridNodeFaulty
-        eval_time: 2m
-        exp_alerts:
-          - exp_labels: {severity: "critical", job_id: "digits", node: "gpu-3"}
-            exp_annotations:
-              summary: "A node has computed a wrong gradient, and the job's model may contain it."
 
   - interval: 1m
     input_series:

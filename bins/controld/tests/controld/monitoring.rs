@@ -145,7 +145,9 @@ fn alerts_and_dashboard_use_only_metrics_and_labels_that_a_replica_serves() {
         Some(cluster.metrics(cluster.leader()).0)
             .filter(|text| text.contains("raftgrid_peer_lag_entries{"))
     });
-    let metrics = [metrics, backup_metrics(&cluster)].join("\n");
+    // Only a faulty node has this series. The test of `train_metrics` expects the same line.
+    let faulty_node = r#"raftgrid_train_faulty_node_state{job_id="job-1",node="gpu-3"} 1.0"#;
+    let metrics = [metrics, backup_metrics(&cluster), faulty_node.to_owned()].join("\n");
 
     let mut queries = Vec::new();
     collect_queries(

@@ -220,6 +220,7 @@ mod tests {
         put_job(&mut rows, 1, JobPhase::JOB_RUNNING, r#"{"loss":0.25}"#);
         let text = exported(&rows, &registry);
         for line in [
+            "raftgrid_train_faulty_node_state{job_id=\"job-1\",node=\"gpu-3\"} 1.0\n",
             "raftgrid_train_metric_value{job_id=\"job-1\",name=\"loss\"} 0.25\n",
             "raftgrid_train_round_part_seconds{job_id=\"job-1\",part=\"summing\"} 0.25\n",
             "raftgrid_train_round_seconds{job_id=\"job-1\"} 1.5\n",
