@@ -256,17 +256,19 @@ fn prune_state(
     if let Some(next) = next_contribution(machine, job_row, contribution)? {
         return release_states(machine, job_row, contribution, &next);
     }
-    let Some(newest) = shard_states::only_of(contribution, &ContributionRow::default()).pop()
-    else {
+    let newest = shard_states::only_of(contribution, &ContributionRow::default()).pop();
+    let loop_state = &contribution.get_description().loop_state;
+    if newest.is_none() && loop_state.is_none() {
         return Ok(());
-    };
+    }
     let mut idle = ContributionRow {
         shard: *shard,
         round: *round,
         digest: digest.clone(),
         ..ContributionRow::default()
     };
-    newest.clone_into(&mut idle.mut_description().shard_state_artifact);
+    idle.mut_description().shard_state_artifact = newest.unwrap_or_default().to_owned();
+    idle.mut_description().loop_state.clone_from(loop_state);
     release_states(machine, job_row, contribution, &idle)?;
     job_row.idle_shards.push(idle);
     Ok(())
