@@ -92,6 +92,7 @@ def options() -> argparse.Namespace:
     parser.add_argument(
         "--batch", type=int, default=0, help="random images per step; 0: the whole shard"
     )
+    parser.add_argument("--save", help="text file for the predictions on the test images")
     parser.add_argument("--rounds", type=int, default=60, help="without a cluster only")
     parser.add_argument("--shards", type=int, default=6, help="without a cluster only")
     return parser.parse_args()
@@ -116,7 +117,10 @@ def main() -> None:
         grads, metrics = gradient(params, own_pixels, own_labels)
         step.push(grads, weight=len(own_labels), metrics=metrics)
     job.load_final(params)
-    test_accuracy = accuracy(forward(params, test_pixels)[1], test_labels)
+    predictions = forward(params, test_pixels)[1]
+    if args.save:
+        np.savetxt(args.save, predictions)
+    test_accuracy = accuracy(predictions, test_labels)
     job.log("test accuracy", percent=f"{100 * test_accuracy:.2f}", rows=len(test_labels))
     job.log("model", sha256=job.model_sha256)
     job.result({"test_accuracy": test_accuracy, "test_rows": len(test_labels)})

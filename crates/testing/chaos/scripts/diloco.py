@@ -74,6 +74,9 @@ def main():
             adamw_step(params, gradients, state)
         time.sleep(float(os.environ.get("STEP_SECONDS", 0)))
         step.push_delta(None, params, metrics={"loss": loss}, state=state)
+    job.load_final(params)
+    params["w1"].tofile("final.bin")
+    job.result({"model_sha256": job.model_sha256})
 
 
 if __name__ == "__main__":

@@ -13,6 +13,7 @@ import raftgrid
 parser = argparse.ArgumentParser()
 parser.add_argument("--batch", type=int, required=True)
 parser.add_argument("--hidden", type=int, required=True)
+parser.add_argument("--save", required=True)
 args = parser.parse_args()
 
 dist.init_process_group("gloo")
@@ -35,5 +36,8 @@ with raftgrid.DiLoCo(model, optimizer, every=2) as run:
         optimizer.zero_grad()
         torch.nn.functional.mse_loss(model(features), targets).backward()
         optimizer.step()
+weight = model[0].weight.detach().full_tensor()
+if dist.get_rank() == 0:
+    weight.numpy().tofile(args.save)
 dist.barrier()
 dist.destroy_process_group()

@@ -10,6 +10,7 @@ pub mod bits;
 pub mod calls;
 pub mod clocks;
 pub mod cluster;
+mod delivery;
 pub mod disks;
 pub mod failures;
 pub mod fault_run;

@@ -4,10 +4,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
+use raftgrid_client::{Client, ClientConfig};
 use serde_json::Value;
 
 use super::options::{JOB, SHARDS, Tools};
 use crate::cluster::Cluster;
+use crate::delivery::Delivery;
 
 /// The audited result of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +20,7 @@ pub struct Account {
     pub ledger: String,
     /// The last model. All replicas return the same bytes.
     pub bytes: Vec<u8>,
+    pub delivery: Delivery,
     /// Number of repeated gradients that were not counted.
     pub repeated: u64,
     /// Number of gradients that workers know to be acknowledged.
@@ -27,8 +30,7 @@ pub struct Account {
 }
 
 impl Account {
-    /// Compares the model and the ledger with the run without faults. Returns a description of the
-    /// difference.
+    /// Describes a difference to the run without faults.
     pub fn differs(&self, undisturbed: &Self) -> Option<String> {
         let pairs = [
             ("model", &self.model, &undisturbed.model),
@@ -37,6 +39,12 @@ impl Account {
         let differing = pairs.into_iter().find(|(_, here, there)| here != there);
         if let Some((what, here, there)) = differing {
             return Some(format!("the {what} is {here}, but {there} in the run without faults"));
+        }
+        if self.delivery != undisturbed.delivery {
+            return Some(format!(
+                "it gives {:?}, and not {:?}",
+                self.delivery, undisturbed.delivery
+            ));
         }
         (self.bytes != undisturbed.bytes)
             .then(|| "the models differ although the ledgers are equal".to_owned())
@@ -68,6 +76,8 @@ pub fn account(tools: &Tools, cluster: &Cluster, acks: &[PathBuf], dir: &Path) -
         }
         account.bytes = bytes;
     }
+    let client = Client::new(ClientConfig::new(endpoints)).context("failed to make a client")?;
+    account.delivery = Delivery::of(&client, JOB)?;
     Ok(account)
 }
 
@@ -122,6 +132,7 @@ fn check_audit(audit: &Value, rounds: u64, replicas: usize) -> Result<Account> {
         model,
         ledger: text("ledger_sha256")?,
         bytes: Vec::new(),
+        delivery: Delivery::default(),
         repeated,
         acknowledged,
         reproducible,
@@ -252,6 +263,10 @@ mod tests {
             Account { model: "ba".to_owned(), ..account.clone() },
             Account { ledger: "dc".to_owned(), ..account.clone() },
             Account { bytes: vec![1], ..account.clone() },
+            Account {
+                delivery: Delivery { outputs: vec!["ef".to_owned()], ..Delivery::default() },
+                ..account.clone()
+            },
         ] {
             assert!(other.differs(&account).is_some(), "{other:?}");
         }

@@ -13,6 +13,7 @@ use raftgrid_crashpoint::{Point, VARIABLE, last_words};
 use super::options::{Campaign, JOB, SHARDS, Tools};
 use super::python;
 use crate::cluster::Cluster;
+use crate::delivery::OUTPUT;
 use raftgrid_local_cluster::child::{Child, wrapped};
 use raftgrid_local_cluster::spec::{PRESET, worker_arguments};
 
@@ -304,13 +305,24 @@ pub fn lay_out_job(dir: &Path, script: &Path, rounds: u64, campaign: &Campaign) 
     // script draws its batches from the step's seed, which reveals a seed that depends on the run.
     // With this many hidden units, models, states and gradients are larger than 128 KiB and so
     // erasure-coded.
+    let name = name.to_string_lossy();
     let text = format!(
-        "name = \"{}\"\ntype = \"train\"\n\n[task]\nmax_retries = 1000\n\n[train]\nscript = \
-         \"code/{}\"\nargs = [\"--batch\", \"64\", \"--hidden\", \"512\"]\nshards = {}\ntrainers \
-         = 1\nprocesses = {processes}\nrounds = {rounds}\nseed = {seed}\nverify = 0.05\n",
-        JOB,
-        name.to_string_lossy(),
-        SHARDS,
+        r#"
+        name = "{JOB}"
+        type = "train"
+        [task]
+        max_retries = 1000
+        outputs = ["{OUTPUT}"]
+        [train]
+        script = "code/{name}"
+        args = ["--batch", "64", "--hidden", "512", "--save", "{OUTPUT}"]
+        shards = {SHARDS}
+        trainers = 1
+        processes = {processes}
+        rounds = {rounds}
+        seed = {seed}
+        verify = 0.05
+        "#
     );
     std::fs::write(&file, text).context("failed to write the job file")?;
     Ok(file)

@@ -1,7 +1,6 @@
 //! Collects the ledger and the workers' acknowledgements during a run, and compares them.
 //!
-//! A cluster keeps the gradients of only the last 100 rounds in its ledger. So one audit at the end
-//! would not be enough.
+//! It audits the job many times, so it also sees a gradient that is replaced later.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -10,8 +9,8 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use raftgrid_base::hex;
+use raftgrid_client::{AckRecord, RecordedOutcome};
 use raftgrid_proto::v1::AuditJobResponse;
-use serde_json::Value;
 
 /// A gradient that the cluster has acknowledged to a worker.
 #[derive(Clone, Debug, Default)]
@@ -29,28 +28,15 @@ pub struct Ack {
 impl Ack {
     /// Returns `None` for a gradient that was refused.
     fn parse(line: &str) -> Result<Option<Self>> {
-        let json: Value = serde_json::from_str(line)
+        let record: AckRecord = serde_json::from_str(line)
             .with_context(|| format!("invalid acknowledgement {line}"))?;
-        let number =
-            |name: &str| json[name].as_u64().with_context(|| format!("no {name} in {line}"));
-        let text = |name: &str| {
-            json[name].as_str().map(str::to_owned).with_context(|| format!("no {name} in {line}"))
-        };
-        let is_first = match text("outcome")?.as_str() {
-            "ACCEPTED" => true,
-            "DUPLICATE" => false,
-            _ => return Ok(None),
-        };
-        let round = number("round")?;
-        let shard = number("shard")?;
-        let epoch = number("epoch")?;
-        Ok(Some(Self {
-            round,
-            shard,
-            digest: text("digest")?,
-            task: text("task")?,
-            epoch,
-            is_first,
+        Ok(record.is_acknowledged().then(|| Self {
+            round: record.round,
+            shard: record.shard.into(),
+            digest: record.digest,
+            task: record.task,
+            epoch: record.epoch,
+            is_first: record.outcome == RecordedOutcome::Accepted,
         }))
     }
 }
@@ -197,11 +183,13 @@ mod tests {
     fn each_complete_line_is_read_once() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("acks.jsonl");
-        let line = |outcome: &str| {
-            let gradient = r#""round":1,"shard":2,"epoch":3,"digest":"ab","task":"t""#;
-            format!(r#"{{{gradient},"outcome":"{outcome}"}}"#) + "\n"
+        let line = |outcome| {
+            let record = AckRecord::new(&Default::default(), &Default::default());
+            serde_json::to_string(&AckRecord { outcome, ..record }).expect("it is JSON") + "\n"
         };
-        let text = ["ACCEPTED", "STALE", "DUPLICATE"].map(line).concat();
+        let outcomes =
+            [RecordedOutcome::Accepted, RecordedOutcome::Stale, RecordedOutcome::Duplicate];
+        let text = outcomes.map(line).concat();
         let mut file = AcksFile::new(path.clone());
         for (length, firsts) in
             [(text.len() - 5, vec![true]), (text.len(), vec![false]), (text.len(), vec![])]

@@ -18,6 +18,7 @@ use anyhow::{Context, Result, ensure};
 use raftgrid_base::hex;
 
 use crate::bits::Tools;
+use crate::delivery::OUTPUT;
 use crate::limits::{STORM_TRAINERS_MAX, VIOLATIONS_SHOWN};
 use crate::netns::Net;
 use faults::Faults;
@@ -60,6 +61,9 @@ pub fn storm(tools: &Tools, storm: &Storm, dir: &Path) -> Result<Vec<String>> {
     if model != expected {
         wrong.push(format!("the model is {model}, but {expected} in the calm run"));
     }
+    if outcome.delivery != calm.delivery {
+        wrong.push(format!("it gives {:?}, and not {:?}", outcome.delivery, calm.delivery));
+    }
     let missing = faults.tally.faults.iter().filter(|(_, count)| **count == 0);
     wrong.extend(missing.map(|(kind, _)| format!("there were no {kind}; try more --rounds")));
     wrong.iter().take(VIOLATIONS_SHOWN).for_each(|what| println!("WRONG {what}"));
@@ -75,7 +79,8 @@ fn write_job(tools: &Tools, storm: &Storm, step: Duration, file: &Path) -> Resul
         .with_context(|| format!("failed to find {}", tools.script.display()))?;
     let text = format!(
         "name = \"{JOB}\"\ntype = \"train\"\n\n[train]\nscript = {script:?}\nshards = {}\n\
-         trainers = 1\nrounds = {}\nseed = {}\n\n[task.env]\nSTEP_SECONDS = \"{:.3}\"\n",
+         trainers = 1\nrounds = {}\nseed = {}\n\n[task]\noptional_outputs = [\"{OUTPUT}\"]\n\
+         [task.env]\nSTEP_SECONDS = \"{:.3}\"\n",
         storm.trainers,
         tools.rounds,
         storm.seed,

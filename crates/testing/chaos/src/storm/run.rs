@@ -19,6 +19,7 @@ use crate::bits::Tools;
 use crate::bits::processes::{Processes, Target};
 use crate::bits::run::submit;
 use crate::cluster::{Cluster, wait_for};
+use crate::delivery::Delivery;
 use crate::limits::{RUN_TIMEOUT, STORM_AUDIT_ROUNDS, STORM_CHECK_PAUSE, STORM_WATCH_PAUSE};
 use crate::netns::Net;
 
@@ -40,6 +41,7 @@ pub struct StormOptions<'a> {
 /// What a job left behind.
 pub struct Outcome {
     pub ledger: Ledger,
+    pub delivery: Delivery,
     pub acks: Vec<Ack>,
     pub rounds: Vec<RoundSummary>,
 }
@@ -116,6 +118,7 @@ fn train(
     cluster.equal_digests()?;
     Ok(Outcome {
         ledger,
+        delivery: Delivery::of(&client, JOB)?,
         acks,
         rounds: client.job_curves(JOB).context("failed to get the job's rounds")?,
     })
