@@ -27,9 +27,10 @@ impl Delivery {
         }
         let mut outputs = Vec::new();
         for name in &job.outputs {
-            let info =
-                client.stat_artifact(name).with_context(|| format!("failed to find {name}"))?;
-            outputs.push(hex::encode(&info.digest));
+            let head = client
+                .get_artifact(name, &mut std::io::sink(), &mut |_, _| ())
+                .with_context(|| format!("failed to download {name}"))?;
+            outputs.push(hex::encode(&head.digest));
         }
         Ok(Self { result: job.result_json, outputs })
     }

@@ -178,7 +178,7 @@ fn watch(client: &Client, stop: &AtomicBool) -> Result<Ledger> {
         let job = answer.get_job();
         let is_done = match job.phase {
             JobPhase::JOB_COMPLETED => true,
-            JobPhase::JOB_INIT | JobPhase::JOB_RUNNING => false,
+            JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_STORING => false,
             other => bail!("the job is in phase {other:?}: {}", job.reason),
         };
         if job.rounds_committed > committed {
