@@ -106,8 +106,12 @@ fn training_of(rows: &dyn Rows, row: &TaskRow) -> Result<Option<JobRow>, RowsErr
 /// If the job could go on but none of its tasks has a node, returns the task that shows why. The
 /// trainers of its trainings count as its own tasks.
 pub fn waiting_task(rows: &dyn Rows, job: &JobRow) -> Result<Option<String>, RowsError> {
-    let is_active =
-        |job: &JobRow| matches!(job.get_job().phase, JobPhase::JOB_INIT | JobPhase::JOB_RUNNING);
+    let is_active = |job: &JobRow| {
+        matches!(
+            job.get_job().phase,
+            JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_STORING
+        )
+    };
     let mut open = if is_active(job) { shown_rows(rows, job)? } else { Vec::new() };
     let mut cause = None;
     while let Some(mut row) = open.pop() {
