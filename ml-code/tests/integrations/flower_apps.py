@@ -150,3 +150,14 @@ def without_a_site(grid, context):
     while (second := told(grid.send_and_receive([ask(nodes[1], "count")]))) == first[1:2]:
         time.sleep(0.5)
     (MARKS / "seen").write_text(json.dumps(first + second))
+
+
+def until_a_site_leaves(grid, context):
+    """Asks all SuperNodes, and again after one has left the grid. It dies once in between."""
+    first = told(grid.send_and_receive([ask(node, "count") for node in grid.get_node_ids()]))
+    (MARKS / "asked").touch()
+    while len(nodes := grid.get_node_ids()) == 2:
+        time.sleep(0.2)
+    die_once("server died")
+    second = told(grid.send_and_receive([ask(node, "count") for node in nodes]))
+    (MARKS / "seen").write_text(json.dumps(first + second))

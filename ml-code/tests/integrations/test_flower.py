@@ -280,6 +280,19 @@ def test_a_run_goes_on_without_sites_that_are_away(marks, cluster, worker):
 
 
 @pytest.mark.campaign
+def test_by_default_a_site_that_leaves_is_not_in_the_grid(marks, cluster, worker):
+    grid = cluster(workers=1)
+    worker(grid, "north", "--label", "site=north", "--slots", "1")
+    south = worker(grid, "south", "--label", "site=south", "--slots", "1")
+    flags = ["--name", "a", "--sites", "north,south", "--detach"]
+    grid.run("flower", "run", make_app(marks, "until_a_site_leaves"), *flags)
+    until((marks / "asked").exists)
+    south.kill()
+    grid.run("job", "wait", "a")
+    assert json.loads((marks / "seen").read_text()) == [{"count": 1}, {"count": 1}, {"count": 2}]
+
+
+@pytest.mark.campaign
 def test_a_model_that_is_built_at_import_is_seeded(marks, cluster):
     pytest.importorskip("torch")
     grid = cluster()
