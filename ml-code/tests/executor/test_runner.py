@@ -55,7 +55,7 @@ def test_the_next_attempt_runs_exactly_the_calls_without_a_stored_outcome(tmp_pa
 
     def run(keys, epoch):
         open(log, "w").close()
-        Runner(Store(keys), Blobs(None, ""), "task", epoch, []).run()
+        Runner(Store(keys), Blobs(None, ""), "task", epoch).run()
         with open(log) as file:
             return Counter(map(int, file))
 

@@ -23,6 +23,10 @@ class Redaction:
         # The longest comes first, because one may contain another.
         self._name_of = {form: found[form] for form in sorted(found, key=len, reverse=True)}
 
+    def __bool__(self) -> bool:
+        """Whether there is any secret."""
+        return bool(self._name_of)
+
     def text(self, text: str) -> str:
         for form in self._name_of:
             text = text.replace(form, _MASK)
@@ -43,3 +47,7 @@ class Redaction:
             if len(form.encode()) >= _DISTINCT_BYTES_MIN and form.encode() in data:
                 return name
         return None
+
+
+TASK_SECRETS = Redaction(os.environ.get("RAFTGRID_SECRETS", "").split(","))
+"""Those of this process. They are read at import, because a script may remove their variables."""

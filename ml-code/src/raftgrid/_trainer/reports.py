@@ -11,6 +11,7 @@ import logging
 import math
 from typing import Any, Dict, List, Mapping, Set
 
+from .._common.redaction import TASK_SECRETS
 from .._generated.wire_limits import METRICS_BYTES_MAX, METRICS_MAX, RESULT_BYTES_MAX
 
 _log = logging.getLogger("raftgrid")
@@ -23,7 +24,9 @@ def metrics_json(metrics: Mapping[str, Any]) -> str:
         raise TypeError(
             f'metrics is a {type(metrics).__name__}, it must be a dict, for example {{"loss": 0.5}}'
         )
-    numbers = {str(name): _number(name, value) for name, value in metrics.items()}
+    numbers = {
+        TASK_SECRETS.text(str(name)): _number(name, value) for name, value in metrics.items()
+    }
     kept = _dump(numbers)
     if len(numbers) <= METRICS_MAX and len(kept) <= METRICS_BYTES_MAX:
         return kept

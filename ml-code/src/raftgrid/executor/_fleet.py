@@ -138,7 +138,6 @@ class Fleet:
         task = job["task"]
         task["require"] = [*task.get("require", []), *(f"node!={node}" for node in self._unfit)]
         arguments = [self._store.prefix, self._blob_prefix, self._spec.python]
-        arguments += task.get("secrets", [])
         job.update(
             name=name,
             type="python",

@@ -14,11 +14,11 @@ import time
 from multiprocessing.connection import Connection
 from typing import List, Optional, Sequence, Tuple
 
-from .._common.redaction import Redaction
+from .._common.redaction import TASK_SECRETS
 from ._messages import Outcome, Piece
 from ._pickling import run_call
 
-_PROGRAM = f"import sys; from {__name__} import serve; serve(int(sys.argv[1]), sys.argv[2:])"
+_PROGRAM = f"import sys; from {__name__} import serve; serve(int(sys.argv[1]))"
 _POLL_S = 1.0
 
 
@@ -29,11 +29,11 @@ class Crashed(Exception):
 class Process:
     """The runner's side. It starts the process, and waits until that is ready."""
 
-    def __init__(self, secret_names: Sequence[str]) -> None:
+    def __init__(self) -> None:
         ours, theirs = socket.socketpair()
         with theirs:
             # `-c` also lets it import the modules of the task's folder.
-            command = [sys.executable, "-u", "-c", _PROGRAM, str(theirs.fileno()), *secret_names]
+            command = [sys.executable, "-u", "-c", _PROGRAM, str(theirs.fileno())]
             self._process = subprocess.Popen(command, pass_fds=[theirs.fileno()])
         self._pipe = Connection(ours.detach())
         # `Connection.poll` makes a new selector each time, which costs as much as a short call.
@@ -69,10 +69,9 @@ class Process:
         return None if message is None else Outcome(*message)
 
 
-def serve(descriptor: int, secret_names: Sequence[str]) -> None:
+def serve(descriptor: int) -> None:
     """The process's side. It ends with the runner."""
     os.set_inheritable(descriptor, False)
-    redaction = Redaction(secret_names)
     pipe = Connection(descriptor)
     try:
         pipe.send(None)
@@ -82,7 +81,7 @@ def serve(descriptor: int, secret_names: Sequence[str]) -> None:
                 if index and time.monotonic() >= deadline:
                     pipe.send(None)
                     break
-                pipe.send(tuple(run_call(_read(pieces), redaction)))
+                pipe.send(tuple(run_call(_read(pieces), TASK_SECRETS)))
     except (EOFError, ConnectionError):
         pass
 

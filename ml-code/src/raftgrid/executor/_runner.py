@@ -37,9 +37,8 @@ def python_version() -> str:
 
 
 def main() -> None:
-    """Takes the prefixes of the keys and of the blobs, the caller's version of Python, and the
-    names of the task's secrets."""
-    key_prefix, blob_prefix, version, *secret_names = sys.argv[1:]
+    """Takes the prefixes of the keys and of the blobs, and the caller's version of Python."""
+    key_prefix, blob_prefix, version = sys.argv[1:]
     if version != python_version():
         cause = f"the worker has {python_version()}, and the script has {version}"
         print(f"{cause}; try: the same version on both, or Executor(image=...)", file=sys.stderr)
@@ -49,7 +48,7 @@ def main() -> None:
     keys.prefix = key_prefix
     attempt = os.environ["RAFTGRID_TASK"], int(os.environ["RAFTGRID_LEASE_EPOCH"])
     try:
-        Runner(Store(keys), Blobs(client, blob_prefix), *attempt, secret_names).run()
+        Runner(Store(keys), Blobs(client, blob_prefix), *attempt).run()
     except Deleted:
         pass
 
@@ -57,10 +56,7 @@ def main() -> None:
 class Runner:
     """One attempt of a runner. The cluster refuses its writes when its lease has ended."""
 
-    def __init__(
-        self, store: Store, blobs: Blobs, task: str, epoch: int, secret_names: Sequence[str]
-    ) -> None:
-        self._secret_names = secret_names
+    def __init__(self, store: Store, blobs: Blobs, task: str, epoch: int) -> None:
         self._store = store
         self._blobs = blobs
         self._task = task
@@ -130,7 +126,7 @@ class Runner:
             calls = self._stage(batch[span.start - span.batch : span.end - span.batch])
         except NotFound as error:
             return self._finish(span.start, [Outcome(FAILED, b"", str(error))])
-        process = self._process or Process(self._secret_names)
+        process = self._process or Process()
         self._process = process
         deadline = time.monotonic() + self._claim_s
         process.start(calls, deadline)

@@ -10,6 +10,7 @@ from typing import Any, Dict, Optional, Tuple
 from flwr.app import Message, Metadata
 from flwr.common.constant import SUPERLINK_NODE_ID, ErrorCode
 
+from .._common.redaction import TASK_SECRETS
 from ..seeds import new_secret, shard_seed
 from ._app import App, fail_for_missing_module, from_bytes, to_bytes
 from ._exit import ending_on_faults
@@ -187,4 +188,4 @@ def _raised(code: int, error: BaseException) -> Dict[str, Any]:
 
 
 def _error(code: int, reason: Optional[str]) -> Dict[str, Any]:
-    return {"error": [code, reason and reason[:ERROR_CHARACTERS_MAX]]}
+    return {"error": [code, reason and TASK_SECRETS.text(reason)[:ERROR_CHARACTERS_MAX]]}

@@ -25,6 +25,7 @@ from typing import (
 import torch
 
 from .._common.limits import FIRST_COPY_BYTES_MAX, SMALL_STATE_BYTES_MAX
+from .._common.redaction import TASK_SECRETS
 from .._tensors.torch_module import unwrapped
 from .._trainer.loop_states import Files
 from .._trainer.snapshot import Snapshot
@@ -119,6 +120,7 @@ class Variables:
             )
             if slot.mark == first.mark if first else is_constant:
                 continue
+            _refuse_secret(path, slot.value)
             if type(slot.value) in _values.SCALARS:
                 scalars[path] = slot.value
             elif is_complete or not self._is_data(path, slot):
@@ -452,3 +454,12 @@ def _lacks(path: str) -> RaftgridError:
 
 def _name(path: str) -> str:
     return f"`{path.split('.', 1)[-1].split(':')[0]}`"
+
+
+def _refuse_secret(path: str, value: Any) -> None:
+    """Raises RaftgridError if a variable that would be sent contains a secret."""
+    if TASK_SECRETS and (name := TASK_SECRETS.find(repr(value).encode())):
+        raise RaftgridError(
+            f"the loop's variable {path} contains the secret {name}, and would be stored in the "
+            "cluster: set it before the block, or inside a function"
+        )

@@ -243,6 +243,9 @@ impl Stage<'_> {
         let config = &self.shared.config;
         let task = self.task;
         variables.extend(self.secrets.clone());
+        if !self.secrets.is_empty() {
+            variables.insert("RAFTGRID_SECRETS".to_owned(), self.task.get_spec().secrets.join(","));
+        }
         // Otherwise torchrun kills its ranks after 30 s, while they store their states.
         let grace_s = config.stop_grace_ms.div_ceil(1_000).max(1).to_string();
         variables.entry("TORCH_ELASTIC_SHUTDOWN_TIMEOUT".to_owned()).or_insert(grace_s);
