@@ -160,7 +160,7 @@ impl Trainer {
     }
 
     fn fail(&mut self) {
-        self.exit = Some(Exit { code: 1, reason: "exit code 1".to_owned(), ..Exit::default() });
+        self.exit = Some(Exit { code: 137, reason: "killed".to_owned(), ..Exit::default() });
     }
 
     fn has_model(&self, wanted: u64) -> bool {

@@ -306,21 +306,25 @@ impl<'a> SlicedSum<'a> {
                     return Ok((slice, None));
                 }
             };
-            if let Some(place) = self.aggregators.iter().position(|usable| *usable == at) {
+            if self.aggregators.contains(&at) {
                 let slice = self.wait(&answer)?.map(|mut response| response.take_slice());
                 match slice.and_then(|slice| check(&slice).map(|()| slice)) {
                     Ok(slice) => return Ok((slice, Some(at))),
-                    Err(cause) => {
-                        warn!(self.artifacts.logger,
-                            "an aggregator has failed; others get its slices";
-                            "job" => &self.round.job.get_job().job_id,
-                            "node" => &self.round.ledger[at].node_id, "slice" => index,
-                            "cause" => %cause)
-                    }
+                    Err(cause) => self.remove_aggregator(at, index, &cause),
                 }
-                self.aggregators.remove(place);
             }
             summing = self.start(index, except)?;
+        }
+    }
+
+    fn remove_aggregator(&mut self, at: usize, index: usize, cause: &SliceError) {
+        warn!(self.artifacts.logger, "an aggregator has failed; others get its slices";
+            "job" => &self.round.job.get_job().job_id,
+            "node" => &self.round.ledger[at].node_id, "slice" => index, "cause" => %cause);
+        match cause {
+            // It may wait for a silent holder, and so would each other one. The leader finds out.
+            SliceError::Silent => self.aggregators.clear(),
+            _ => self.aggregators.retain(|usable| *usable != at),
         }
     }
 
@@ -453,22 +457,24 @@ impl<'a> SlicedSum<'a> {
         Ok(())
     }
 
-    /// Takes a gradient out of the round, and returns the error that ends this sum. Blocks.
+    /// Takes a gradient out of the round, with all others of its holder. Returns the error that
+    /// ends this sum. Blocks.
     fn withdraw(&self, at: usize, reason: &str) -> CallError {
-        let ContributionRow { round, shard, position, ref node_id, .. } = self.round.ledger[at];
-        let job_id = self.round.job.get_job().job_id.clone();
-        let command = WithdrawGradient {
-            job_id,
-            round,
-            shard,
-            position,
-            reason: reason.to_owned(),
-            ..Default::default()
-        };
-        // If the command is lost, the next sum fails in the same way.
-        let _ = self.artifacts.proposals.propose_one(
-            Caller::default().command("", Command_oneof_kind::withdraw_gradient(command)),
-        );
+        let ContributionRow { shard, node_id, epoch, .. } = &self.round.ledger[at];
+        for row in self.round.ledger.iter().filter(|row| row.has_holder() && row.epoch == *epoch) {
+            let command = WithdrawGradient {
+                job_id: self.round.job.get_job().job_id.clone(),
+                round: row.round,
+                shard: row.shard,
+                position: row.position,
+                reason: reason.to_owned(),
+                ..Default::default()
+            };
+            // If the command is lost, the next sum fails in the same way.
+            let _ = self.artifacts.proposals.propose_one(
+                Caller::default().command("", Command_oneof_kind::withdraw_gradient(command)),
+            );
+        }
         CallError::Unavailable(format!(
             "the gradient of shard {shard} on node {node_id} is withdrawn: {reason}"
         ))

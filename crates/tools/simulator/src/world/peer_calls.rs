@@ -2,6 +2,7 @@
 //! exactly one answer, at the latest when it times out. Only a silent port gives none.
 
 use raftgrid_aggregation::slices::SliceCall;
+use raftgrid_replica::limits::HOLDER_SILENCE_MS;
 use raftgrid_replica::ports::CallError;
 
 use super::World;
@@ -35,6 +36,8 @@ impl World {
                 && self.slice_ports.ignores(&call.0, &call.1)
             {
                 self.count("slice call ignored");
+                let timeout_us = self.now_us + 2 * HOLDER_SILENCE_MS * 1_000;
+                self.converged_until_us = self.converged_until_us.max(timeout_us);
                 continue;
             }
             for at in self.network.arrivals(self.now_us, node, to) {
