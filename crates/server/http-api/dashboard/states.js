@@ -4,6 +4,7 @@ import { enumWords } from './format.js';
 import { badge } from './widgets.js';
 
 const TONES = {
+  init: 'busy',
   starting: 'busy',
   running: 'busy',
   stopping: 'busy',
@@ -16,6 +17,7 @@ const TONES = {
   cordoned: 'warn',
   draining: 'warn',
   failed: 'bad',
+  rejected: 'bad',
   unhealthy: 'bad',
 };
 const TASK_STATES = {
@@ -33,13 +35,8 @@ export const stateBadge = (state) => badge(TONES[state] ?? 'idle', state);
 export const hasJobEnded = (job) =>
   ['JOB_COMPLETED', 'JOB_FAILED', 'JOB_CANCELLED', 'JOB_REJECTED'].includes(job.phase);
 export const hasTaskEnded = (task) => ['COMPLETED', 'FAILED'].includes(task.status);
-const isJobActive = (job) => !job.phase || job.phase === 'JOB_RUNNING';
 
-export function jobState(job) {
-  if (job.waitingTask && isJobActive(job)) return 'waiting';
-  if (job.phase === 'JOB_REJECTED') return 'failed';
-  return job.phase ? enumWords(job.phase) : 'starting';
-}
+export const jobState = (job) => job.status;
 
 export const taskState = ({ status = 'PENDING', phase }) =>
   TASK_PHASES_SHOWN.includes(phase) ? enumWords(phase) : TASK_STATES[status];
