@@ -282,7 +282,7 @@ fn requirements_may_be_a_file_of_the_bundle() {
 }
 
 #[test]
-fn a_cached_bundle_serves_only_the_group_that_fetched_it() {
+fn a_cached_bundle_serves_only_tasks_that_the_cluster_would_give_it() {
     let mut bench = bench();
     let mut run = |epoch: u64, principal: &str, artifact: Vec<u8>| {
         bench.control_plane.change(|script| script.artifact = artifact);
@@ -292,8 +292,8 @@ fn a_cached_bundle_serves_only_the_group_that_fetched_it() {
         bench.run(task).code
     };
     assert_eq!(run(1, "vision/anna", tar_of(&[("secret", "x")])), 0);
-    // From now on, the control plane refuses the bundle.
-    assert_eq!((run(2, "vision/ben", Vec::new()), run(3, "speech/eve", Vec::new())), (0, 66));
+    assert_eq!(run(2, "speech/eve", Vec::new()), 66, "the control plane refuses the bundle");
+    assert_eq!(run(3, "vision/anna", tar_of(&[("other", "x")])), 1, "its id means other bytes");
 }
 
 #[test]
