@@ -3,10 +3,12 @@
 
 mod dependencies;
 mod errors;
+mod files;
 mod folders;
 mod grpc_calls;
 mod ids;
 mod imports;
+mod promises;
 mod purity;
 mod size;
 mod source;

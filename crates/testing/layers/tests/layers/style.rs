@@ -2,35 +2,16 @@
 //! and comments, and one binding in each statement.
 
 use std::fs;
-use std::path::{Path, PathBuf};
 
-use crate::source::{code, root};
+use crate::files::files_with;
+use crate::source::code;
 
 const COLUMNS_MAX: usize = 100;
-const FOLDERS: [&str; 7] = ["benches", "bins", "crates", "examples", "ml-code", "proto", "scripts"];
-
-/// Returns the files below `folder`, without those that cargo has built.
-fn files_below(folder: &Path) -> Vec<PathBuf> {
-    let mut files = Vec::new();
-    for entry in fs::read_dir(folder).expect("a folder can be read") {
-        let path = entry.expect("a folder can be read").path();
-        if !path.is_dir() {
-            files.push(path);
-        } else if !path.ends_with("target") {
-            files.extend(files_below(&path));
-        }
-    }
-    files
-}
 
 /// Fails if `breaches` returns a line number for any file with this extension.
 fn check_files(extension: &str, breaches: fn(&str) -> Vec<usize>, advice: &str) {
-    let mut files: Vec<PathBuf> =
-        FOLDERS.iter().flat_map(|folder| files_below(&root().join(folder))).collect();
-    files.retain(|file| file.extension().is_some_and(|found| found == extension));
-    assert!(!files.is_empty(), "no .{extension} file was found");
     let mut found = Vec::new();
-    for file in files {
+    for file in files_with(extension) {
         let text = fs::read_to_string(&file).expect("a source file can be read");
         found.extend(breaches(&text).iter().map(|line| format!("{}:{line}", file.display())));
     }
