@@ -50,7 +50,8 @@ export function jobPage(live, { id, query }) {
   // The poll and the watch both bring the job, in any order. Only the poll knows whether it waits.
   function show(job) {
     if (number(job.revision) >= number(newest?.revision)) newest = job;
-    const shown = { ...newest, waiting: read.job.waiting, waitingTask: read.job.waiting?.taskId };
+    const { status } = newest.phase === read.job.phase ? read.job : newest;
+    const shown = { ...newest, status, waiting: read.job.waiting };
     update(summary, top(shown), problem(shown, read.round), numbers(shown, roundMs, failures));
     update(about, definition(shown), (shown.resultJson || shown.spec.train) && result(shown));
   }

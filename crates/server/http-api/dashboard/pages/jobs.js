@@ -24,6 +24,7 @@ const FILTERS = {
 
 function hasStatus(job, status) {
   if (status === 'open') return !hasJobEnded(job);
+  if (status === 'failed') return ['failed', 'rejected'].includes(jobState(job));
   return !status || jobState(job) === status;
 }
 
