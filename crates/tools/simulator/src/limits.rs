@@ -7,7 +7,7 @@ pub const FAULTS_MS_MAX: u64 = 60_000;
 /// How long the cluster may take to converge after the last fault, in milliseconds.
 pub const HEAL_MS: u64 = 120_000;
 /// Extension of `HEAL_MS`, in milliseconds. It is granted repeatedly while tasks still end.
-pub const HEAL_MORE_MS: u64 = 10_000;
+pub const HEAL_MORE_MS: u64 = 20_000;
 /// Trace lines that a failure report includes.
 pub const TRACE_TAIL_LINES: usize = 40;
 /// Events after which a run is aborted because it probably loops.

@@ -139,7 +139,8 @@ fn trainings_that_are_stopped_rewound_and_branched_give_the_same_models() {
         let mut rng = Rng::new(seed);
         let mut plan = RunSpec::without_faults(&mut rng);
         plan.focus_on(Focus::Training, &mut rng);
-        plan.interruption = 200;
+        plan.interruption = if seed.is_multiple_of(2) { 200 } else { 800 };
+        plan.faults_ms = 70_000;
         plan.all_inline = seed.is_multiple_of(3);
         let report = run_plan(Options { seed, nodes: 3, tasks: 0, sink: None }, plan);
         assert_eq!(report.violations, Vec::<String>::new(), "seed {seed}\n{}", report.tail);

@@ -146,8 +146,23 @@ fn trainers_that_are_lost_after_the_last_round_start_again_for_the_outputs() {
 }
 
 #[test]
-fn the_output_of_a_trainer_that_failed_does_not_count() {
+fn the_only_trainer_that_writes_an_output_starts_again_after_a_kill() {
     let (mut world, epochs) = trained();
+    world.ok(report(&trainer("job", 1), epochs[1], TaskStatus::COMPLETED, |_| ()));
+    fail_with(&mut world, &trainer("job", 0), epochs[0], "torn");
+    world.now_ms += 600_000;
+    let epoch = world.assign(&trainer("job", 0), NODES[0]);
+    complete_with(&mut world, &trainer("job", 0), epoch, "whole");
+    assert_eq!(digest(&world, FINAL), Some(sha("whole")));
+}
+
+#[test]
+fn the_output_of_a_trainer_that_failed_does_not_count() {
+    let (mut world, epochs) = trained_with(|task| {
+        task.outputs.push("final".into());
+        task.retries_given = true;
+        task.max_retries = 0;
+    });
     fail_with(&mut world, &trainer("job", 0), epochs[0], "torn");
     world.ok(report(&trainer("job", 1), epochs[1], TaskStatus::COMPLETED, |_| ()));
     assert_eq!(world.job("job").phase, JobPhase::JOB_FAILED);

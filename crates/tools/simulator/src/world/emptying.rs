@@ -81,7 +81,7 @@ impl World {
 }
 
 /// Counts the rows of `TABLES`, and the artifacts that aren't being deleted. Keys belong to their
-/// clients, so they stay.
+/// clients, so they stay. The broken upload of an output stays until it expires.
 fn rows_left(rows: &dyn Rows) -> Result<usize, RowsError> {
     let mut count = 0;
     for table in TABLES {
@@ -91,7 +91,8 @@ fn rows_left(rows: &dyn Rows) -> Result<usize, RowsError> {
         })?;
     }
     views::artifact_rows(rows, |row| {
-        count += usize::from(row.state != ArtifactState::ARTIFACT_DELETING);
+        let expires = row.state == ArtifactState::ARTIFACT_BEGUN && row.kind == "output";
+        count += usize::from(row.state != ArtifactState::ARTIFACT_DELETING && !expires);
         true
     })?;
     Ok(count)

@@ -107,7 +107,7 @@ impl World {
         }
     }
 
-    /// Extends the time to converge if tasks or rounds have ended since the last extension. The
+    /// Extends the time to converge if tasks or steps have ended since the last extension. The
     /// plan may contain more work than the workers can finish in the usual time, but clients no
     /// longer submit any.
     fn has_more_time(&mut self) -> bool {
@@ -119,8 +119,8 @@ impl World {
         let view = live.stepped.replica.view();
         let ended = |status| views::count_tasks(view.rows.as_ref(), status).unwrap_or(0);
         let jobs = crate::check::training::train_jobs(view.rows.as_ref()).unwrap_or_default();
-        let rounds: u64 = jobs.iter().map(|job| job.get_job().rounds_committed).sum();
-        let ended = ended(TaskStatus::COMPLETED) + ended(TaskStatus::FAILED) + rounds;
+        let gradients: u64 = jobs.iter().map(|job| job.get_job().accepted).sum();
+        let ended = ended(TaskStatus::COMPLETED) + ended(TaskStatus::FAILED) + gradients;
         let more = ended > self.ended_tasks;
         self.ended_tasks = ended;
         self.converged_until_us = self.now_us + HEAL_MORE_MS * 1_000;

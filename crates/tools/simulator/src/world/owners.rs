@@ -23,7 +23,7 @@ impl World {
             jobs.iter().filter(|(job, scenario)| job.rounds_committed < scenario.rounds).collect();
         let mut commands = Vec::new();
         for _ in 0..JOBS_PER_INTERRUPTION {
-            let picked = if self.rng.chance(800) {
+            let picked = if self.rng.chance(700) {
                 self.rng.pick(&open).copied()
             } else {
                 self.rng.pick(&jobs)

@@ -273,12 +273,15 @@ fn collect_outputs(
     if own.are_all(job_row.get_job()) {
         return complete(machine, job_row, own);
     }
+    let outputs = Outputs::of_job(&machine.rows, &job_row)?;
     if job_row.open_tasks == 0 {
-        let outputs = Outputs::of_job(&machine.rows, &job_row)?;
         return complete_or_fail(machine, job_row, outputs);
     }
-    // All trainers run one script. So after one has completed, no other is started for the outputs.
-    job_row.restarts_trainers &= trainer.get_task().status != TaskStatus::COMPLETED;
+    // Perhaps only one trainer writes a file. But none is started only for an optional one.
+    let has_completed = trainer.get_task().status == TaskStatus::COMPLETED;
+    if has_completed && outputs.missing(job_row.get_job()).is_none() {
+        job_row.restarts_trainers = false;
+    }
     JobTable::put_and_count(machine, job_row)?;
     Ok(())
 }

@@ -5,7 +5,7 @@
 //! `job_end` call each other.
 
 use raftgrid_proto::v1::{
-    AttemptEnd, GangFailure, JobPhase, Phase, RetryWindow, StopFor, TaskRow, TaskStatus,
+    AttemptEnd, GangFailure, JobPhase, JobRow, Phase, RetryWindow, StopFor, TaskRow, TaskStatus,
 };
 
 use super::gangs::FailureCause;
@@ -154,11 +154,14 @@ fn job_has_ended(machine: &Machine<'_>, row: &TaskRow) -> Result<bool, Fault> {
     let job = JobTable::get(machine, row.job_sequence)?;
     let is_unneeded =
         row.get_task().get_spec().auxiliary && !dag::idle_auxiliaries(machine, &job)?.is_empty();
-    let starts_tasks = match job.get_job().phase {
+    Ok(is_unneeded || !starts_tasks(&job))
+}
+
+fn starts_tasks(job: &JobRow) -> bool {
+    match job.get_job().phase {
         JobPhase::JOB_STORING => job.restarts_trainers,
         phase => !phase.is_over(),
-    };
-    Ok(is_unneeded || !starts_tasks)
+    }
 }
 
 /// Ends a lease for a reason that isn't the task's own failure. The task is tried again until its
@@ -211,10 +214,8 @@ pub(crate) fn user_failure(
         return back_off(machine, row, AttemptEnd::ATTEMPT_FAILED, backoff_ms, reason);
     }
     let exhausted = count_user_failure(machine, &mut row, retryable)?;
-    if row.job_sequence != 0
-        && !JobTable::get(machine, row.job_sequence)?.get_job().phase.has_work_left()
-    {
-        // A trainer runs on after the last round. Its failure is final, and keeps its reason.
+    if row.job_sequence != 0 && !starts_tasks(&JobTable::get(machine, row.job_sequence)?) {
+        // The job has what it needs of this trainer. So its failure is final, and keeps its reason.
         return fail(machine, row, Phase::PHASE_ERROR, reason);
     }
     if let Some(phase) = exhausted {
