@@ -3,7 +3,7 @@
 
 use raftgrid_base::hex;
 use raftgrid_proto::exit_code;
-use raftgrid_proto::v1::TaskSpec;
+use raftgrid_proto::v1::{TaskSpec, TrainSpec};
 use serde::Serialize;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -22,7 +22,8 @@ pub(crate) struct Candidate<'a> {
     pub(crate) bundle_digest: &'a str,
     /// In the order of their names.
     pub(crate) inputs: Vec<InputContent>,
-    pub(crate) is_private_training: bool,
+    /// Empty unless the task is a trainer.
+    pub(crate) train: &'a TrainSpec,
 }
 
 /// An input as the task sees it. The name of its artifact doesn't matter.
@@ -38,7 +39,7 @@ impl Candidate<'_> {
     /// Whether the submitter knows the task's seed, and so can subtract its privacy noise.
     fn has_public_seed(&self) -> bool {
         match self.workload {
-            Workload::Train(_) => !self.is_private_training,
+            Workload::Train(_) => !self.train.private,
             // The tasks of a Flower run get their seed in this way.
             Workload::Python(python) => {
                 python.config.as_ref().is_some_and(|config| !config["seed"].is_null())
@@ -52,6 +53,7 @@ impl Candidate<'_> {
         let parts = json!([
             workload_parts(self.workload),
             spec_parts(self.spec),
+            train_parts(self.train),
             self.bundle_digest,
             self.inputs,
             self.has_public_seed(),
@@ -171,6 +173,41 @@ fn spec_parts(spec: &TaskSpec) -> Value {
     json!([variables, requirements, requirements_file, image, lists])
 }
 
+fn train_parts(train: &TrainSpec) -> Value {
+    let TrainSpec {
+        private,
+        // Without sites, a loop sends its variables.
+        sites,
+        // If the workers sum, other sites get the gradients.
+        aggregators,
+        // These are parameters of the training, like the arguments of its script.
+        shards: _,
+        trainers: _,
+        rounds: _,
+        quorum: _,
+        seed: _,
+        verify: _,
+        platform: _,
+        openblas_coretype: _,
+        retain_rounds: _,
+        initial_model: _,
+        optimizer: _,
+        combine: _,
+        norm_limit: _,
+        processes: _,
+        origin: _,
+        keep_bytes: _,
+        tolerance: _,
+        min_contributions: _,
+        round_deadline_ms: _,
+        extensions_max: _,
+        on_shortfall: _,
+        unknown_fields: _,
+        cached_size: _,
+    } = train;
+    json!([private, sites.is_empty(), aggregators == raftgrid_proto::aggregators::WORKERS])
+}
+
 #[cfg(test)]
 mod tests {
     use raftgrid_proto::v1::Label;
@@ -191,7 +228,7 @@ mod tests {
             spec: Default::default(),
             bundle_digest: "1",
             inputs: Vec::new(),
-            is_private_training: false,
+            train: Default::default(),
         }
     }
 
@@ -247,9 +284,19 @@ mod tests {
     }
 
     #[test]
+    fn the_digest_covers_what_a_training_sends() {
+        let training = workload("train", SCRIPT);
+        let digest = |train| Candidate { train: &train, ..candidate(&training) }.digest();
+        let at_sites = TrainSpec { sites: vec!["north".to_owned()].into(), ..TrainSpec::new() };
+        assert_ne!(digest(at_sites), digest(TrainSpec::new()));
+        assert_eq!(digest(TrainSpec { rounds: 9, ..TrainSpec::new() }), digest(TrainSpec::new()));
+    }
+
+    #[test]
     fn only_a_private_training_has_a_secret_seed() {
         let training = workload("train", SCRIPT);
         assert!(candidate(&training).has_public_seed());
-        assert!(!Candidate { is_private_training: true, ..candidate(&training) }.has_public_seed());
+        let private = TrainSpec { private: true, ..TrainSpec::new() };
+        assert!(!Candidate { train: &private, ..candidate(&training) }.has_public_seed());
     }
 }

@@ -320,7 +320,7 @@ impl Stage<'_> {
             spec: self.task.get_spec(),
             bundle_digest,
             inputs: inputs.iter().map(content).collect(),
-            is_private_training: job.is_some_and(|job| job.get_spec().get_train().private),
+            train: job.unwrap_or_default().get_spec().get_train(),
         };
         policy::check(&self.shared.config, &candidate)
     }
