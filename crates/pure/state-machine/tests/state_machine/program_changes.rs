@@ -49,3 +49,28 @@ fn a_step_from_before_a_change_is_not_compared_with_the_new_program() {
     world.ok(assign_shards("job", 1, vec![lease(0, &trainer("job", 0), epoch, true)]));
     assert_eq!(world.gradient("job", 1, 0, 0, epoch, "new").outcome, Outcome::STALE);
 }
+
+#[test]
+fn the_state_of_an_offer_does_not_count_because_the_offer_will_be_withdrawn() {
+    let mut world = World::with_nodes();
+    let epoch = world.training("job", |train| {
+        train.trainers = 1;
+        train.shards = 1;
+        train.aggregators = "workers".to_owned();
+    })[0];
+    let offer = |round, replayed_rounds| {
+        let kind = gradient("job", round, 0, &trainer("job", 0), epoch, 0, "g");
+        let Kind::commit_gradient(mut commit) = kind else { unreachable!() };
+        commit.mut_holder().set_token("secret".to_owned());
+        commit.mut_description().replayed_rounds = replayed_rounds;
+        Kind::commit_gradient(commit)
+    };
+    world.must(offer(0, 1), Outcome::OFFERED);
+    let model = world.next_model("job", 0);
+    world.ok(Kind::commit_model(model));
+    world.must(offer(1, 0), Outcome::OFFERED);
+    world.ok(Kind::cancel_job(CancelJob { job_id: "job".into(), ..CancelJob::default() }));
+    world.ok(cancel(&trainer("job", 0), true));
+    world.must(resume_with(new_arguments), Outcome::PRECONDITION);
+    world.ok(resume_with(|_| ()));
+}

@@ -20,8 +20,12 @@ pub(crate) fn apply(
         return Ok(());
     }
     for shard in 0..old.get_train().shards {
-        let last =
-            views::previous_contribution(&machine.rows, job_row, job.rounds_committed + 1, shard)?;
+        let before = |round| views::previous_contribution(&machine.rows, job_row, round, shard);
+        let mut last = before(job.rounds_committed + 1)?;
+        if last.has_holder() {
+            // Its trainer has ended, so it will be withdrawn.
+            last = before(job.rounds_committed)?;
+        }
         let must_replay =
             last.get_description().replayed_rounds > 0 && last.later_state_artifact.is_empty();
         if must_replay && !raftgrid_base::mutant::on("replay_with_new_arguments") {
