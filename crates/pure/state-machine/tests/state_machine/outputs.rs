@@ -176,3 +176,33 @@ fn a_cancel_ends_the_wait_for_outputs() {
     world.ok(Kind::cancel_job(CancelJob { job_id: "job".into(), ..CancelJob::default() }));
     assert_eq!(world.job("job").phase, JobPhase::JOB_CANCELLED);
 }
+
+#[test]
+fn the_file_of_a_trainer_that_has_left_early_is_no_output() {
+    let mut world = World::with_nodes();
+    let mut spec = train_spec("job");
+    spec.mut_task().outputs.push("final".into());
+    let epochs = world.training_of(spec);
+    complete_with(&mut world, &trainer("job", 1), epochs[1], "of round 0");
+    (0..3).for_each(|round| world.whole_round("job", round, epochs[0]));
+    world.ok(report(&trainer("job", 0), epochs[0], TaskStatus::COMPLETED, |_| ()));
+    assert_eq!((world.job("job").phase, digest(&world, FINAL)), (JobPhase::JOB_FAILED, None));
+}
+
+#[test]
+fn a_faulty_node_does_not_give_the_output_if_another_can() {
+    let mut world = World::with_nodes();
+    let mut spec = train_spec("job");
+    spec.mut_task().outputs.push("final".into());
+    spec.mut_train().trainers = 3;
+    let epochs = world.training_of(spec);
+    for (at, text) in [(0, "right"), (1, "wrong"), (2, "right")] {
+        let epoch = epochs[at as usize];
+        world.ok(assign_shards("job", 0, vec![lease(0, &trainer("job", at), epoch, at > 0)]));
+        world.gradient("job", 0, 0, at, epoch, text);
+    }
+    world.ok(Kind::stop_job(StopJob { job_id: "job".into(), ..StopJob::default() }));
+    complete_with(&mut world, &trainer("job", 1), epochs[1], "wrong");
+    complete_with(&mut world, &trainer("job", 0), epochs[0], "right");
+    assert_eq!(digest(&world, FINAL), Some(sha("right")));
+}

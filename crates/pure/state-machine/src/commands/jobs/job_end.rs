@@ -7,7 +7,7 @@ use raftgrid_proto::{outputs, sites};
 
 use super::job_phase::{JobEnd, phase_name};
 use super::job_types::TRAIN;
-use super::outputs::Outputs;
+use super::outputs::{Outputs, is_trusted};
 use super::{arrays, dag};
 use crate::commands::kv::writes;
 use crate::commands::lookup;
@@ -247,7 +247,8 @@ fn trainer_ended_late(
     let task = task_row.get_task();
     let old = job_row.clone();
     let job = job_row.mut_job();
-    if task.status == TaskStatus::COMPLETED && job.result_json.is_empty() {
+    let may_give_result = is_trusted(job, task_row) || old.open_tasks == 0;
+    if task.status == TaskStatus::COMPLETED && job.result_json.is_empty() && may_give_result {
         job.result_json.clone_from(&task.result_data);
     }
     if matches!(task.phase, Phase::PHASE_ERROR | Phase::PHASE_DEADLINE) && job.reason.is_empty() {
@@ -270,7 +271,7 @@ fn collect_outputs(
     mut job_row: JobRow,
 ) -> Result<(), Fault> {
     let own = Outputs::of_task(&machine.rows, trainer)?;
-    if own.are_all(job_row.get_job()) {
+    if own.are_all(job_row.get_job()) && is_trusted(job_row.get_job(), trainer) {
         return complete(machine, job_row, own);
     }
     let outputs = Outputs::of_job(&machine.rows, &job_row)?;

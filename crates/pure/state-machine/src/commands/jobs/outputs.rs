@@ -39,10 +39,16 @@ impl Outputs {
         Ok(outputs)
     }
 
-    /// Takes each file from the last task that has completed with it.
+    /// Takes each file from the last task that has completed with it, and from a faulty node only
+    /// if no other has it. A trainer that has left before the last round doesn't count.
     pub(super) fn of_job(rows: &dyn Rows, job: &JobRow) -> Result<Self, RowsError> {
         let mut tasks = read::tasks_of_job(rows, job.sequence)?;
-        tasks.sort_by_key(|row| row.get_task().revision);
+        if let Some(before_last) = job.get_job().rounds_committed.checked_sub(2)
+            && let Some(round) = read::round(rows, job.sequence, before_last)?
+        {
+            tasks.retain(|row| row.get_task().revision > round.committed_position);
+        }
+        tasks.sort_by_key(|row| (is_trusted(job.get_job(), row), row.get_task().revision));
         let mut outputs = Self::default();
         for task in &tasks {
             outputs.add(rows, task)?;
@@ -90,6 +96,11 @@ impl Outputs {
         }
         Ok(())
     }
+}
+
+/// Whether the task's last attempt ran on a node that no third computation has outvoted.
+pub(super) fn is_trusted(job: &Job, task: &TaskRow) -> bool {
+    task.attempts.last().is_none_or(|attempt| !job.faulty_nodes.contains(&attempt.node_id))
 }
 
 /// Deletes the names of a job's outputs. The caller writes the job.
