@@ -173,7 +173,7 @@ fn handle(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
         Kind::seal_round(command) => training::deadlines::seal(machine, command),
         Kind::extend_round(command) => training::deadlines::extend(machine, command),
         Kind::resume_job(command) => jobs::resumption::resume(machine, command),
-        Kind::stop_job(command) => jobs::job_end::stop(machine, command),
+        Kind::stop_job(command) => jobs::stop::stop(machine, command),
         Kind::remove_job(command) => jobs::removal::remove_job(machine, command),
         Kind::delete_ended(command) => jobs::removal::delete_ended(machine, command),
         Kind::begin_artifact(command) => artifacts::uploads::begin(machine, command),

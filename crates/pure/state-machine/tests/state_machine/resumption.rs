@@ -92,7 +92,7 @@ fn a_job_without_trainers_pauses_and_keeps_the_gradients_of_its_round() {
 }
 
 #[test]
-fn a_stop_without_trainers_fails_if_a_required_output_is_missing() {
+fn a_stop_and_a_resume_start_trainers_only_for_the_outputs() {
     let mut world = World::with_nodes();
     let mut spec = train_spec(JOB);
     spec.mut_train().trainers = 1;
@@ -102,6 +102,9 @@ fn a_stop_without_trainers_fails_if_a_required_output_is_missing() {
     world.whole_round(JOB, 0, epoch);
     end_trainer(&mut world, epoch);
     world.ok(Kind::stop_job(StopJob { job_id: JOB.into(), ..StopJob::default() }));
+    assert_eq!(world.job(JOB).phase, JobPhase::JOB_STORING);
+    let epoch = world.assign(&trainer(JOB, 0), NODES[0]);
+    end_trainer(&mut world, epoch);
     assert_eq!(world.job(JOB).phase, JobPhase::JOB_FAILED);
     assert!(world.job(JOB).reason.contains("best.pt"), "{}", world.job(JOB).reason);
 

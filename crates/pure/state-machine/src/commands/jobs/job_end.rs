@@ -1,8 +1,6 @@
-//! StopJob, and the other ends of jobs. It also decides whether a job ends with one of its tasks.
+//! The ends of jobs. It also decides whether a job ends with one of its tasks.
 
-use raftgrid_proto::v1::{
-    CommandReply, JobPhase, JobRow, Phase, RoundPhase, StopJob, TaskRow, TaskStatus,
-};
+use raftgrid_proto::v1::{JobPhase, JobRow, Phase, RoundPhase, TaskRow, TaskStatus};
 use raftgrid_proto::{outputs, sites};
 
 use super::job_phase::{JobEnd, phase_name};
@@ -10,13 +8,10 @@ use super::job_types::TRAIN;
 use super::outputs::{Outputs, is_trusted};
 use super::{arrays, dag};
 use crate::commands::kv::writes;
-use crate::commands::lookup;
 use crate::commands::tasks::{gangs, lifecycle};
-use crate::commands::training::rounds;
-use crate::error::{Fault, Handled};
+use crate::error::Fault;
 use crate::machine::{Machine, TrainingEvent};
 use crate::read;
-use crate::reply::precondition;
 use crate::round_policy::RoundPolicy;
 use crate::tables::{self, JobTable};
 use crate::text_limits::cut;
@@ -85,35 +80,7 @@ fn complete(machine: &mut Machine<'_>, mut row: JobRow, outputs: Outputs) -> Res
     stop_tasks(machine, row.sequence, "the job completed before this trainer was placed", false)
 }
 
-/// Completes a train job with its newest model. The gradients of its open round stay in the ledger,
-/// and count if the job is resumed.
-pub(crate) fn stop(machine: &mut Machine<'_>, command: &StopJob) -> Handled {
-    let job_id = match command.task_id.as_str() {
-        "" => command.job_id.clone(),
-        task_id => lookup::leased_task(machine, task_id, command.epoch)?.take_task().job_id,
-    };
-    let mut row = rounds::train_job(machine, &job_id)?;
-    let job = row.mut_job();
-    // A trainer learns from its next steps how the job has ended.
-    if has_final_model(job.phase) || (job.phase.is_over() && !command.task_id.is_empty()) {
-        return Ok(CommandReply { id: job_id, ..machine.existing(job.revision) });
-    }
-    if job.phase.is_over() {
-        return Err(precondition(format!(
-            "job {job_id} has ended already: it is {}",
-            phase_name(job.phase)
-        )));
-    }
-    if !job.has_model {
-        return Err(precondition(format!("job {job_id} has no model yet; cancel it instead")));
-    }
-    job.stopped = true;
-    job.reason.clear();
-    done(machine, row)?;
-    Ok(CommandReply { id: job_id, ..machine.ok() })
-}
-
-fn has_final_model(phase: JobPhase) -> bool {
+pub(super) fn has_final_model(phase: JobPhase) -> bool {
     matches!(phase, JobPhase::JOB_STORING | JobPhase::JOB_COMPLETED)
 }
 

@@ -13,5 +13,6 @@ pub(crate) mod removal;
 pub(crate) mod resumption;
 pub(crate) mod schedules;
 mod step_inputs;
+pub(crate) mod stop;
 pub(crate) mod submission;
 pub(crate) mod trainings;

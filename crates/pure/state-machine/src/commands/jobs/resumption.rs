@@ -261,7 +261,7 @@ fn check_is_resolved(machine: &Machine<'_>, row: &TaskRow) -> Result<(), Fault> 
 }
 
 /// Replaces the trainers that have ended, or the steps of a pipeline that have failed.
-fn restart_tasks(
+pub(super) fn restart_tasks(
     machine: &mut Machine<'_>,
     job_row: &JobRow,
     old_bundle: &str,
