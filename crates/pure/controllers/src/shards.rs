@@ -338,8 +338,11 @@ fn trainers<'a>(context: &StepContext<'a>, liveness: &Liveness, job: u64) -> Vec
     let trusted = |trainer: &Trainer<'_>| {
         !job_row.quarantined_nodes.iter().any(|node| node == trainer.node_id)
     };
-    if train.sites.is_empty() && trainers.iter().any(trusted) {
-        trainers.retain(trusted);
+    // Shard i stands for site i. Without sites, each trainer may compute shard 0.
+    for shard in 0..train.sites.len().max(1) as u32 {
+        if trainers.iter().any(|it| it.may_compute(shard) && trusted(it)) {
+            trainers.retain(|it| trusted(it) || !it.may_compute(shard));
+        }
     }
     trainers
 }

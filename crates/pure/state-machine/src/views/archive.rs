@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use protobuf::Message;
 use raftgrid_proto::v1::{
-    ArchiveRow, Finding, JobLedgerResponse, JobRow, LedgerRound, LedgerRounds,
+    ArchiveRow, Finding, FindingKind, JobLedgerResponse, JobRow, LedgerRound, LedgerRounds,
 };
 
 use crate::limits::{ARCHIVED_PER_COMMAND_MAX, PAGE_BYTES_MAX, SEGMENT_BYTES_MAX};
@@ -113,7 +113,14 @@ pub fn job_ledger(
 pub(super) fn findings(rows: &dyn Rows, job_row: &JobRow) -> Result<Vec<Finding>, RowsError> {
     let mut found = Vec::new();
     for (archive, end_round) in ancestry(rows, job_row)? {
-        found.extend(archive.findings.into_iter().filter(|finding| finding.round < end_round));
+        for mut finding in archive.findings {
+            let is_earlier = finding.round < end_round;
+            finding.is_in_model &= is_earlier;
+            // A node may have been wrong long before it was found out.
+            if is_earlier || finding.kind == FindingKind::FINDING_FAULTY_NODE {
+                found.push(finding);
+            }
+        }
     }
     found.sort_by_key(|finding| finding.round);
     Ok(found)

@@ -1,7 +1,7 @@
 //! A third computation decides between two that differ.
 
 use crate::common::*;
-use raftgrid_proto::v1::*;
+use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 
 const JOB: &str = "digits";
 
@@ -12,14 +12,15 @@ fn training() -> (World, Vec<u64>) {
     (world, epochs)
 }
 
-/// Lets these trainers compute a shard of round 0. Returns the newest finding.
+/// Lets these trainers compute a shard of the open round. Returns the newest finding.
 fn compute(world: &mut World, epochs: &[u64], shard: u32, results: [(u32, &str); 3]) -> Finding {
+    let round = world.job(JOB).rounds_committed;
     for (turn, (at, text)) in results.into_iter().enumerate() {
         let epoch = epochs[at as usize];
-        world.ok(assign_shards(JOB, 0, vec![lease(shard, &trainer(JOB, at), epoch, turn > 0)]));
+        world.ok(assign_shards(JOB, round, vec![lease(shard, &trainer(JOB, at), epoch, turn > 0)]));
         // A retry is no further vote.
         for _ in 0..2 {
-            world.gradient(JOB, 0, shard, at, epoch, text);
+            world.gradient(JOB, round, shard, at, epoch, text);
         }
     }
     world.audit(JOB).findings.pop().expect("the results differ")
@@ -56,4 +57,22 @@ fn a_script_with_a_hidden_state_does_not_quarantine_one_node_after_another() {
     let finding = compute(&mut world, &epochs, 1, [(1, "own"), (2, "fresh"), (0, "fresh")]);
     assert_eq!(finding.kind, FindingKind::FINDING_NONDETERMINISTIC);
     assert!(world.job(JOB).quarantined_nodes.is_empty());
+}
+
+#[test]
+fn a_faulty_node_stays_known_after_going_back_with_a_change() {
+    let (mut world, epochs) = training();
+    world.whole_round(JOB, 0, epochs[0]);
+    compute(&mut world, &epochs, 0, [(0, "a"), (1, "b"), (2, "b")]);
+    world.ok(Kind::cancel_job(CancelJob { job_id: JOB.into(), ..CancelJob::default() }));
+    for at in 0..3 {
+        world.ok(cancel(&trainer(JOB, at), true));
+    }
+    let mut resume = ResumeJob { job_id: JOB.into(), ..ResumeJob::default() };
+    resume.mut_changes().from_round = 1;
+    resume.mut_changes().mut_task().priority = 7;
+    world.ok(Kind::resume_job(resume));
+    assert_eq!(world.job(JOB).get_quarantined_nodes(), [NODES[0]]);
+    let finding = world.audit(JOB).findings.pop().expect("round 0 has its gradients");
+    assert_eq!((&*finding.node_id, finding.is_in_model), (NODES[0], false));
 }

@@ -15,6 +15,8 @@ pub struct Causes {
     /// By faulty node: the first round with one of its gradients. Few steps are computed twice, so
     /// any of them may be wrong.
     first_rounds: BTreeMap<String, u64>,
+    /// For a branch: the other job that has trained up to the first of these rounds.
+    origin: Option<String>,
 }
 
 fn faulty(job: &AuditJobResponse) -> impl Iterator<Item = &Finding> {
@@ -26,15 +28,19 @@ fn kept_before(job: &AuditJobResponse, round: u64) -> u64 {
     job.kept_rounds.iter().copied().rfind(|kept| *kept <= round).unwrap_or(0)
 }
 
-fn way_back(job: &AuditJobResponse, round: u64) -> String {
-    match kept_before(job, round) {
-        0 => format!("gridctl job rerun {}", job.job_id),
-        kept => format!("gridctl job resume {} --from-round {kept}", job.job_id),
-    }
-}
-
 impl Causes {
+    fn way_back(&self, job: &AuditJobResponse, round: u64) -> String {
+        match (kept_before(job, round), &self.origin) {
+            (0, Some(origin)) => format!("a new job from {origin}@{round} or earlier"),
+            (0, None) => format!("gridctl job rerun {}", job.job_id),
+            (kept, _) => format!("gridctl job resume {} --from-round {kept}", job.job_id),
+        }
+    }
+
     pub(super) fn add(&mut self, job: &AuditJobResponse, round: &LedgerRound) {
+        if round.job_id != job.job_id && self.first_rounds.is_empty() {
+            self.origin = Some(round.job_id.clone());
+        }
         for finding in faulty(job) {
             if round.entries.iter().any(|entry| entry.node_id == finding.node_id) {
                 self.first_rounds.entry(finding.node_id.clone()).or_insert(round.round);
@@ -57,12 +63,14 @@ impl Causes {
         let Some(first) = self.first_rounds.values().min() else {
             return "repair the node; the model has none of its gradients".to_owned();
         };
-        let without_node =
-            format!("{} discards all its gradients, from round {first} on", way_back(job, *first));
+        let without_node = format!(
+            "{} discards all its gradients, from round {first} on",
+            self.way_back(job, *first)
+        );
         match faulty(job).find(|finding| finding.is_in_model && finding.round > *first) {
             Some(wrong) => format!(
                 "drain the node; {} discards the wrong gradient; {without_node}",
-                way_back(job, wrong.round)
+                self.way_back(job, wrong.round)
             ),
             None => format!("drain the node; {without_node}"),
         }

@@ -18,7 +18,8 @@ enum Verdict<'a> {
         is_in_model: bool,
     },
     Nondeterministic(&'static str),
-    /// The two equal results are from one node, and a node may repeat its fault.
+    /// The two equal results are from one node, and a node may repeat its fault. Or the third is
+    /// within the tolerance of both others.
     Undecided,
 }
 
@@ -96,7 +97,7 @@ pub(super) fn decide(
         Verdict::Undecided => {
             finding.kind = FindingKind::FINDING_UNDECIDED;
             finding.text = format!(
-                "nodes {} and {} differ at {step}, and only a third node could decide",
+                "nodes {} and {} differ at {step}, and no third node has decided",
                 dispute.get_accepted().node_id,
                 dispute.get_second().node_id
             );
@@ -116,7 +117,7 @@ fn judge<'a>(job_row: &JobRow, dispute: &'a Dispute, third: &StepResult) -> Verd
         (true, false) => (dispute.get_accepted(), dispute.get_second()),
         (false, true) => (dispute.get_second(), dispute.get_accepted()),
         (false, false) => return Verdict::Nondeterministic("three computations all differ"),
-        (true, true) => return Verdict::Nondeterministic("the tolerance is too small for it"),
+        (true, true) => return Verdict::Undecided,
     };
     if right.node_id == third.node_id {
         return Verdict::Undecided;

@@ -73,11 +73,11 @@ pub(crate) fn acquit(job_row: &mut JobRow) {
     job.quarantined_nodes.retain(|node| !acquitted.contains(node));
 }
 
-/// Trusts all nodes again, because the job has changed.
+/// Trusts all nodes again except the faulty ones, because the job has changed.
 pub(crate) fn clear(job_row: &mut JobRow) {
     job_row.refusals.clear();
     job_row.dispute = None.into();
     job_row.is_nondeterministic = false;
-    job_row.mut_job().faulty_nodes.clear();
-    job_row.mut_job().quarantined_nodes.clear();
+    let job = job_row.mut_job();
+    job.quarantined_nodes.clone_from(&job.faulty_nodes);
 }
