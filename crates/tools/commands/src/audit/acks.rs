@@ -20,12 +20,21 @@ const ACKS_BYTES_MAX: u64 = 256 * 1024 * 1024;
 pub struct Acks {
     /// Acknowledgements for gradients that the job's model comes from.
     pub acknowledged: u64,
+    /// Those of them for rounds before the job began. They show nothing about its own rounds.
+    pub inherited: u64,
     /// Acknowledgements that the ledger has, with the same digest.
     pub in_ledger: u64,
     /// `round 7 shard 3: …` for each of the others, and `round 7: …` for each lost round.
     pub missing: Vec<String>,
     /// Gradients that a worker has kept. They are acknowledged only by the commit of their round.
     pub offered: u64,
+}
+
+impl Acks {
+    /// Whether the files have any acknowledgement of the job itself.
+    pub fn are_checked(&self) -> bool {
+        self.acknowledged > self.inherited
+    }
 }
 
 /// A job's name, the time of its creation, and one of its rounds.
@@ -64,6 +73,9 @@ impl AckCheck {
         for record in self.gradients.remove(&id).unwrap_or_default() {
             let entry = round.entries.iter().find(|entry| entry.shard == record.shard);
             self.compare(&record, entry.map(|entry| entry.get_digest()));
+        }
+        if (&round.job_id, round.job_created_at_ms) != (&job.job_id, job.created_at_ms) {
+            self.acks.inherited = self.acks.acknowledged;
         }
         // The workers of a branch have also seen the last round of its origin.
         let own_id = (job.job_id.clone(), job.created_at_ms, round.round);
@@ -201,6 +213,8 @@ mod tests {
     fn lost_and_replaced_rounds_are_found_in_each_kind_of_job() {
         for (first_job, outcome) in KINDS {
             let ledger = ledger(first_job, JOB);
+            let of_first_job = check(&file(&ledger[..2], outcome), &ledger);
+            assert_eq!(of_first_job.are_checked(), first_job == JOB);
             let file = file(&ledger, outcome);
             let whole = check(&file, &ledger);
             assert_eq!((whole.acknowledged, whole.in_ledger, whole.missing.len()), (6, 6, 0));

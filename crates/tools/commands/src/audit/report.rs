@@ -69,7 +69,7 @@ impl Report {
                 format!("gridctl job audit {name} --contributions, and keep the data directories");
             return Err(Failure::new(format!("job {name}: {broken}"), hint));
         }
-        if self.acks.as_ref().is_some_and(|acks| acks.acknowledged == 0) {
+        if self.acks.as_ref().is_some_and(|acks| !acks.are_checked()) {
             return Err(Failure::new(
                 format!("job {name}: the acks are {NOT_CHECKED}: the files have none of this job"),
                 "--acks with acks.jsonl and acks.old.jsonl of the workers that have trained it",
@@ -253,7 +253,7 @@ fn acks_text(acks: &Acks) -> String {
     let counts = format!("{} of {} in the ledger", acks.in_ledger, acks.acknowledged);
     match acks.missing.first() {
         Some(first) => format!("{counts}; LOST: {first}"),
-        None if acks.acknowledged == 0 => format!("{NOT_CHECKED}: the files have none of this job"),
+        None if !acks.are_checked() => format!("{NOT_CHECKED}: the files have none of this job"),
         None => counts,
     }
 }
