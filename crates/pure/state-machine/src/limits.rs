@@ -185,7 +185,7 @@ pub(crate) const KEEP_BYTES_DEFAULT: u64 = 10 << 30;
 /// The newest gradients and the newest models each get one in so many bytes of that budget.
 pub(crate) const RECENT_SHARE_OF_HISTORY: u64 = 10;
 /// History leaves one in so many bytes of a quota free, beside the room for a round.
-pub(crate) const FREE_SHARE_OF_QUOTA: u64 = 4;
+pub(crate) const FREE_SHARE_OF_QUOTA: u64 = 10;
 /// Rounds and models that one commit deletes because of a quota.
 pub(crate) const HISTORY_RELEASES_PER_COMMIT: u64 = 16;
 /// Among so many of the newest trainings, a job looks for history that can make room for it.

@@ -52,7 +52,9 @@ fn shares(row: &ArtifactRow) -> BTreeMap<Vec<u8>, u64> {
             let each = fragment_bytes(row);
             let mut shares: BTreeMap<Vec<u8>, u64> =
                 row.placement.iter().map(|node| (keys::usage_of_node(*node), each)).collect();
-            shares.insert(keys::usage_of_principal(&row.principal), row.total_bytes);
+            if !row.is_archive {
+                shares.insert(keys::usage_of_principal(&row.principal), row.total_bytes);
+            }
             if !row.inline.is_empty() {
                 shares.insert(keys::USAGE_OF_INLINE.to_vec(), row.total_bytes);
             }

@@ -63,3 +63,21 @@ fn a_state_that_no_gradient_names_counts_for_the_quota_and_goes_with_its_job() {
     world.ok(Kind::remove_job(RemoveJob { job_id: "one".into(), ..RemoveJob::default() }));
     assert_eq!(world.usage("a").artifact_bytes, 0);
 }
+
+#[test]
+fn the_history_also_fits_the_limit_of_its_owner() {
+    let mut world = World::with_nodes();
+    let epoch = world.training("one", |train| {
+        train.shards = 1;
+        train.rounds = ROUNDS;
+        train.keep_bytes = 0;
+    })[0];
+    let principal_bytes_max = 4 * ROUND_BYTES;
+    for round in 0..ROUNDS {
+        world.gradient("one", round, 0, 0, epoch, "gradient");
+        let model = world.next_model("one", round);
+        world.ok(Kind::commit_model(CommitModel { principal_bytes_max, ..model }));
+    }
+    let used = raftgrid_state_machine::views::principal_bytes(&world.rows, "").expect("memory");
+    assert!(used <= principal_bytes_max, "{used}");
+}

@@ -479,6 +479,7 @@ impl RoundAggregator {
         let mut commit = CommitModel::new();
         commit.set_job_id(job.get_job().job_id.clone());
         commit.set_version(sealed.round + 1);
+        commit.set_principal_bytes_max(self.artifacts.settings.principal_bytes_max);
         commit.set_model_artifact(model.artifact_id);
         commit.set_model_receipts(model.receipts.into());
         commit.set_model_inline(model.inline);

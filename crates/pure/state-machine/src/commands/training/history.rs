@@ -17,7 +17,7 @@ use crate::limits::{
 use crate::machine::Machine;
 use crate::rows::{Rows as _, Table};
 use crate::tables::JobTable;
-use crate::{keys, read};
+use crate::{keys, read, views};
 
 /// Whether more history must go than one command may delete.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,6 +33,7 @@ pub(super) fn trim(
     job_row: &mut JobRow,
     model_bytes: u64,
     state_bytes: u64,
+    principal_bytes_max: u64,
 ) -> Result<Trimming, Fault> {
     let budget = match job_row.get_job().get_spec().get_train().keep_bytes {
         0 => KEEP_BYTES_DEFAULT,
@@ -51,7 +52,7 @@ pub(super) fn trim(
     if raftgrid_base::mutant::on("history_ignores_quota") {
         return Ok(Trimming::Finished);
     }
-    make_room(machine, job_row, round_bytes)
+    make_room(machine, job_row, round_bytes, principal_bytes_max)
 }
 
 /// A job's own history leaves room for other uploads too. That of other jobs in its group goes only
@@ -60,13 +61,16 @@ fn make_room(
     machine: &mut Machine<'_>,
     job_row: &mut JobRow,
     round_bytes: u64,
+    principal_bytes_max: u64,
 ) -> Result<Trimming, Fault> {
     for _ in 0..HISTORY_RELEASES_PER_COMMIT {
-        let quotas = quotas(machine, job_row)?;
+        let quotas = quotas(machine, job_row, principal_bytes_max)?;
         let free = |(used, quota): &(u64, u64)| quota.saturating_sub(*used);
         let is_full = quotas.iter().any(|it| free(it) < round_bytes);
         let is_tight = quotas.iter().any(|it| free(it) < round_bytes + it.1 / FREE_SHARE_OF_QUOTA);
-        let has_shrunk = (is_tight && shrink(machine, job_row)?)
+        // A third computation needs the inputs of its round.
+        let must_shrink = is_full || (is_tight && !job_row.has_dispute());
+        let has_shrunk = (must_shrink && shrink(machine, job_row)?)
             || (is_full && shrink_another(machine, job_row)?);
         if !has_shrunk {
             return Ok(Trimming::Finished);
@@ -75,10 +79,18 @@ fn make_room(
     Ok(Trimming::Unfinished)
 }
 
-/// Returns the used and the allowed bytes of the job's group and of each replica, if limited.
-fn quotas(machine: &Machine<'_>, job_row: &JobRow) -> Result<Vec<(u64, u64)>, Fault> {
+/// Returns the used and the allowed bytes of the job's group, its owner and each replica, if limited.
+fn quotas(
+    machine: &Machine<'_>,
+    job_row: &JobRow,
+    principal_bytes_max: u64,
+) -> Result<Vec<(u64, u64)>, Fault> {
     let group = group_of(&job_row.get_job().principal);
     let mut found = Vec::from_iter(group_quotas::artifact_bytes(machine, group)?);
+    if principal_bytes_max > 0 {
+        let used = views::principal_bytes(&machine.rows, &job_row.get_job().principal)?;
+        found.push((used, principal_bytes_max));
+    }
     let from = keys::usage_of_node(0);
     let to = keys::usage_of_node(u64::MAX);
     read::each(&machine.rows, Table::Usage, &from, &to, |replica: UsageRow| {

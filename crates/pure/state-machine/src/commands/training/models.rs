@@ -346,7 +346,13 @@ fn advance(
     let is_last = command.version == job.get_spec().get_train().rounds;
     disputes::end_if_old(&mut job_row);
     kept_rounds::add(machine, &mut job_row, contributions)?;
-    let trimming = history::trim(machine, &mut job_row, model.total_bytes, state.total_bytes)?;
+    let trimming = history::trim(
+        machine,
+        &mut job_row,
+        model.total_bytes,
+        state.total_bytes,
+        command.principal_bytes_max,
+    )?;
     if is_last {
         return job_end::done(machine, job_row);
     }
