@@ -337,6 +337,8 @@ pub const SUSPICIOUS_FAILURES_MAX: u32 = 5;
 pub(crate) const AT_ONCE_FACTOR: u64 = 3;
 /// How long it is avoided, in milliseconds.
 pub(crate) const AVOIDED_MS: u64 = 10 * 60 * 1_000;
+/// How long a job bars a node that is still a black hole after that, in milliseconds.
+pub(crate) const BARRED_AGAIN_MS: u64 = 24 * 60 * 60 * 1_000;
 /// Pending tasks that the metrics of the demand look at: the oldest ones.
 pub(crate) const DEMAND_TASKS_MAX: usize = 10_000;
 /// Shapes that they tell apart.

@@ -354,3 +354,13 @@ fn a_black_hole_is_barred_and_its_retries_are_given_back() {
     let one_start = after_quick_failures("node-a", 0);
     assert_eq!((is_barred(&one_start), one_start.task("a/5").status), (true, FAILED));
 }
+
+#[test]
+fn a_black_hole_gets_only_one_more_chance_in_a_day() {
+    const HOUR_MS: u64 = 3_600_000;
+    let mut world = after_quick_failures("node-a", 3);
+    world.now_ms += HOUR_MS;
+    let epoch = world.assign("a/6", "node-c");
+    world.ok(report("a/6", epoch, FAILED, |it| it.exit_code = 1));
+    assert!(row(&world).black_holes[0].barred_until_ms > world.now_ms + 20 * HOUR_MS);
+}

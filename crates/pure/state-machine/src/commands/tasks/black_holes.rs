@@ -8,7 +8,9 @@ use raftgrid_proto::v1::{AttemptEnd, BlackHole, JobRow, TaskRow};
 
 use crate::commands::jobs::{arrays, dag};
 use crate::error::Fault;
-use crate::limits::{AT_ONCE_FACTOR, AVOIDED_MS, QUARANTINED_NODES_MAX, SUSPICIOUS_FAILURES_MAX};
+use crate::limits::{
+    AT_ONCE_FACTOR, AVOIDED_MS, BARRED_AGAIN_MS, QUARANTINED_NODES_MAX, SUSPICIOUS_FAILURES_MAX,
+};
 use crate::machine::Machine;
 use crate::read;
 use crate::tables::{JobTable, TaskTable, is_over};
@@ -16,6 +18,10 @@ use crate::tables::{JobTable, TaskTable, is_over};
 /// Counts the failure of the task's open attempt. Returns whether its node is to blame.
 pub(super) fn count_failure(machine: &mut Machine<'_>, task: &TaskRow) -> Result<bool, Fault> {
     let Some(mut job) = job_of(machine, task)? else { return Ok(false) };
+    // The steps of a pipeline are different programs. One that fails again and again has a bug.
+    if dag::is_graph(job.get_job().get_spec()) && task.get_task().attempt > 1 {
+        return Ok(false);
+    }
     let node_id = task.get_task().get_assigned_node_id();
     let mut hole = take(&mut job, node_id).unwrap_or_default();
     node_id.clone_into(&mut hole.node_id);
@@ -23,8 +29,9 @@ pub(super) fn count_failure(machine: &mut Machine<'_>, task: &TaskRow) -> Result
     let has_many = hole.failures >= SUSPICIOUS_FAILURES_MAX;
     let others = if has_many { other_open_tasks(machine, &job, task)? } else { Vec::new() };
     let is_to_blame = keep_running_only_elsewhere(machine, task, &others);
-    if is_to_blame {
-        hole.barred_until_ms = machine.now_ms().saturating_add(AVOIDED_MS);
+    if is_to_blame && hole.barred_until_ms <= machine.now_ms() {
+        let duration_ms = if hole.barred_until_ms == 0 { AVOIDED_MS } else { BARRED_AGAIN_MS };
+        hole.barred_until_ms = machine.now_ms().saturating_add(duration_ms);
     }
     if job.black_holes.len() >= QUARANTINED_NODES_MAX {
         job.black_holes.remove(0);
@@ -51,9 +58,7 @@ fn job_of(machine: &Machine<'_>, task: &TaskRow) -> Result<Option<JobRow>, Fault
     if task.job_sequence == 0 || task.gang.is_some() {
         return Ok(None);
     }
-    let job = JobTable::get(machine, task.job_sequence)?;
-    // The steps of a pipeline are different programs, so one says nothing about another.
-    Ok(Some(job).filter(|job| !dag::is_graph(job.get_job().get_spec())))
+    Ok(Some(JobTable::get(machine, task.job_sequence)?))
 }
 
 fn take(job: &mut JobRow, node_id: &str) -> Option<BlackHole> {
