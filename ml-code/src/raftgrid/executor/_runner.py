@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 import tempfile
 import time
@@ -230,6 +231,8 @@ class Runner:
         return staged
 
     def _download(self, name: str) -> int:
+        if not re.fullmatch(r"[\w-]+", name):
+            raise NotFound(f"the call names the invalid argument {name!r}; try: submit it again")
         with open(self._folder / name, "wb") as file:
             self._blobs.get_into(name, file)
             return file.tell()
