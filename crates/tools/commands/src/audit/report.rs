@@ -377,6 +377,7 @@ mod tests {
         );
         assert_eq!(json["model_sha256"], json!("ab".repeat(32)));
         report.acks = Some(Acks {
+            inherited: 0,
             acknowledged: 1,
             in_ledger: 0,
             missing: vec!["round 0 shard 0: x".to_owned()],

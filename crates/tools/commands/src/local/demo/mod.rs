@@ -340,6 +340,7 @@ mod tests {
             report: Report {
                 answer,
                 acks: Some(Acks {
+                    inherited: 0,
                     offered: 0,
                     acknowledged: 360,
                     in_ledger: 360,
