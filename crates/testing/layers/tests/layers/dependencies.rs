@@ -116,6 +116,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "embed-core",
             "raft-driver",
             "store",
+            "recovery",
             "replica",
             "state-machine",
             "controllers",
