@@ -186,6 +186,10 @@ pub(crate) const KEEP_BYTES_DEFAULT: u64 = 10 << 30;
 pub(crate) const RECENT_SHARE_OF_HISTORY: u64 = 10;
 /// History leaves one in so many bytes of a quota free, beside the room for a round.
 pub(crate) const FREE_SHARE_OF_QUOTA: u64 = 10;
+/// Models and rounds that one upload may displace: about the whole history of a job.
+pub(crate) const HISTORY_RELEASES_PER_UPLOAD: usize = 256;
+/// The updates between two checkpoints have up to so many times the size of one.
+pub(crate) const CHAIN_CHECKPOINT_SIZES: u64 = 3;
 /// Rounds and models that one commit deletes because of a quota.
 pub(crate) const HISTORY_RELEASES_PER_COMMIT: u64 = 16;
 /// Among so many of the newest trainings, a job looks for history that can make room for it.

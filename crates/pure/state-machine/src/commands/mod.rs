@@ -128,6 +128,11 @@ pub fn minimum_version(kind: &Kind) -> u64 {
 /// and ends the train jobs that tasks stand for.
 pub(crate) fn dispatch(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
     access::groups::check_target(machine, kind)?;
+    if let Kind::begin_artifact(upload) = kind
+        && upload.job_id.is_empty()
+    {
+        training::history::make_room_for_upload(machine, upload.total_bytes)?;
+    }
     let reply = match access::group_quotas::finishes_work(kind) {
         true => handle(machine, kind)?,
         false => access::group_quotas::enforce(machine, |machine| handle(machine, kind))?,

@@ -81,3 +81,14 @@ fn the_history_also_fits_the_limit_of_its_owner() {
     let used = raftgrid_state_machine::views::principal_bytes(&world.rows, "").expect("memory");
     assert!(used <= principal_bytes_max, "{used}");
 }
+
+#[test]
+fn the_history_gives_way_to_an_upload_only_if_that_fits_then() {
+    let mut world = with_quota(12 * ROUND_BYTES);
+    train(&mut world, "one");
+    let upload = |rounds| begin("", "file", "", &"x".repeat(rounds * ROUND_BYTES as usize));
+    let kept = world.job("one").kept_rounds;
+    world.must_as(ANNA, upload(11), Outcome::PRECONDITION);
+    assert_eq!(world.job("one").kept_rounds, kept);
+    world.ok_as(ANNA, upload(8));
+}

@@ -157,13 +157,20 @@ pub(crate) fn tasks_left(machine: &Machine<'_>, group: &str) -> Result<u32, Faul
     Ok(u32::try_from(left).unwrap_or(u32::MAX))
 }
 
-/// Pauses a train job if its group stores more than its quota allows. The caller writes the job.
-pub(crate) fn pause_if_exceeded(machine: &Machine<'_>, job: &mut Job) -> Result<(), Fault> {
+/// Pauses a train job if its group stores more than its quota allows, beside
+/// `transient_bytes` of artifacts. The caller writes the job.
+pub(crate) fn pause_if_exceeded(
+    machine: &Machine<'_>,
+    job: &mut Job,
+    transient_bytes: u64,
+) -> Result<(), Fault> {
     let Some(info) = counted(machine, group_of(&job.principal))? else { return Ok(()) };
     let group = &info.group;
     for resource in [Resource::KeyBytes, Resource::ArtifactBytes, Resource::RecordBytes] {
-        if let Some((used, quota)) =
-            usage_and_quota(machine, &info, resource)?.filter(|(used, quota)| used > quota)
+        let excess_max =
+            if matches!(resource, Resource::ArtifactBytes) { transient_bytes } else { 0 };
+        if let Some((used, quota)) = usage_and_quota(machine, &info, resource)?
+            .filter(|(used, quota)| used.saturating_sub(*quota) > excess_max)
         {
             let (unit, freed) = words(resource);
             job.reason = format!(

@@ -11,8 +11,8 @@ use super::{kept_rounds, round_retention};
 use crate::commands::access::group_quotas;
 use crate::error::Fault;
 use crate::limits::{
-    FREE_SHARE_OF_QUOTA, HISTORY_RELEASES_PER_COMMIT, KEEP_BYTES_DEFAULT, RECENT_SHARE_OF_HISTORY,
-    SHRUNK_JOBS_MAX,
+    FREE_SHARE_OF_QUOTA, HISTORY_RELEASES_PER_COMMIT, HISTORY_RELEASES_PER_UPLOAD,
+    KEEP_BYTES_DEFAULT, RECENT_SHARE_OF_HISTORY, SHRUNK_JOBS_MAX,
 };
 use crate::machine::Machine;
 use crate::rows::{Rows as _, Table};
@@ -63,6 +63,7 @@ fn make_room(
     round_bytes: u64,
     principal_bytes_max: u64,
 ) -> Result<Trimming, Fault> {
+    let group = group_of(&job_row.get_job().principal).to_owned();
     for _ in 0..HISTORY_RELEASES_PER_COMMIT {
         let quotas = quotas(machine, job_row, principal_bytes_max)?;
         let free = |(used, quota): &(u64, u64)| quota.saturating_sub(*used);
@@ -71,7 +72,7 @@ fn make_room(
         // A third computation needs the inputs of its round.
         let must_shrink = is_full || (is_tight && !job_row.has_dispute());
         let has_shrunk = (must_shrink && shrink(machine, job_row)?)
-            || (is_full && shrink_another(machine, job_row)?);
+            || (is_full && shrink_any(machine, &group, Some(job_row.sequence))?);
         if !has_shrunk {
             return Ok(Trimming::Finished);
         }
@@ -79,7 +80,7 @@ fn make_room(
     Ok(Trimming::Unfinished)
 }
 
-/// Returns the used and the allowed bytes of the job's group, its owner and each replica, if limited.
+/// Returns the used and allowed bytes of the job's group, its owner and each replica, if limited.
 fn quotas(
     machine: &Machine<'_>,
     job_row: &JobRow,
@@ -106,15 +107,28 @@ fn shrink(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<bool, Fault
         || kept_rounds::delete_least_useful(machine, job_row)?)
 }
 
-/// Shrinks another training of the same group, the oldest first.
-fn shrink_another(machine: &mut Machine<'_>, own: &JobRow) -> Result<bool, Fault> {
+/// Deletes history of the sender's group until an upload of so many bytes fits its quota. If the
+/// upload is refused after all, the history stays.
+pub(crate) fn make_room_for_upload(machine: &mut Machine<'_>, bytes: u64) -> Result<(), Fault> {
+    let group = group_of(machine.principal);
+    for _ in 0..HISTORY_RELEASES_PER_UPLOAD {
+        let Some((used, quota)) = group_quotas::artifact_bytes(machine, group)? else { break };
+        let needs_room = bytes <= quota && used > quota - bytes;
+        if !needs_room || !shrink_any(machine, group, None)? {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Shrinks a training of the group, the oldest first. `except` is the sequence of a job.
+fn shrink_any(machine: &mut Machine<'_>, group: &str, except: Option<u64>) -> Result<bool, Fault> {
     let mut newest = Vec::new();
     machine.rows.scan_back(Table::Archive, &[], &[], &mut |key, _| {
         newest.extend(keys::first_number(key));
         newest.len() < SHRUNK_JOBS_MAX
     })?;
-    let group = group_of(&own.get_job().principal);
-    for sequence in newest.into_iter().rev().filter(|sequence| *sequence != own.sequence) {
+    for sequence in newest.into_iter().rev().filter(|sequence| Some(*sequence) != except) {
         let Some(mut other) = read::job(&machine.rows, sequence)? else { continue };
         let job = other.get_job();
         let may_shrink = group_of(&job.principal) == group && job.has_model && !other.deleting;

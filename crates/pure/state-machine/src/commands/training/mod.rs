@@ -7,7 +7,7 @@ pub(crate) mod curves;
 pub(crate) mod deadlines;
 pub(crate) mod disputes;
 pub(crate) mod gradients;
-mod history;
+pub(crate) mod history;
 pub(crate) mod hyperparameters;
 pub(crate) mod init_role;
 pub(crate) mod kept_rounds;
