@@ -52,6 +52,10 @@ pub(super) fn reproducible(
         }
         return ("within tolerance", why);
     }
+    if job.compared == 0 && all.equal > 0 {
+        let why = format!("no step since round {} was computed twice", job.first_round);
+        return ("unverified", why);
+    }
     if job.compared == 0 {
         let why = "no (round, shard) was computed twice; see the job's `verify`";
         return ("unverified", why.to_owned());
