@@ -38,7 +38,12 @@ pub fn run(context: &Context, client: &Client, args: &Audit) -> Result<()> {
         return show_flower(context, args, &report);
     }
     if let Some(round) = args.round {
-        let rounds = round.min(u64::MAX - 1)..round.saturating_add(1);
+        let committed = client.get_job(&args.name)?.get_job().rounds_committed;
+        if round >= committed {
+            let cause = format!("job {} has committed only {committed} rounds", args.name);
+            return Err(Failure::new(cause, "a lower --round; rounds count from 0"));
+        }
+        let rounds = round..round + 1;
         return Ok(client.job_ledger(&args.name, rounds, |round| show_round(context, &round))?);
     }
     let report = Report::get(client, &args.name, &args.acks, args.contributions)?;
