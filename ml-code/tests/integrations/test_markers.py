@@ -111,10 +111,10 @@ def run_calls(grid):
     def text():
         return os.environ["TOKEN"] + " " + os.environ["PUBLIC"]
 
-    with raftgrid.Client(grid.endpoints()) as client:
-        with raftgrid.Executor("calls", client=client, secrets=["TOKEN"]) as executor:
-            futures = [executor.submit(text), executor.submit(lambda: int(text()))]
-            return [repr(future.exception()).encode() for future in futures]
+    client = raftgrid.Client(endpoints=grid.endpoints())
+    with raftgrid.Executor("calls", client=client, secrets=["TOKEN"]) as executor:
+        futures = [executor.submit(text), executor.submit(lambda: int(text()))]
+        return [repr(future.exception()).encode() for future in futures]
 
 
 def replies(grid):
