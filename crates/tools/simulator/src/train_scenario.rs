@@ -361,7 +361,7 @@ impl TrainScenario {
     }
 }
 
-/// Returns the data of trainers whose script has this argument.
+/// Returns task data that run the script with this argument.
 pub fn task_data(argument: u64) -> Vec<u8> {
     format!(r#"{{"script":"simulated.py","args":["{argument}"]}}"#).into_bytes()
 }

@@ -1,5 +1,5 @@
 //! How a simulated trainer gets and stores the state of a shard. Unlike the SDK, it forgets the
-//! state after each step. So every step needs what a trainer needs that takes over a shard.
+//! state after each step. So it restores the state for each step, as after a takeover.
 
 use raftgrid_proto::v1::ShardStep;
 use raftgrid_replica::ports::{ArtifactMeta, Purpose};
@@ -8,7 +8,7 @@ use super::{Stage, Trainer};
 use crate::calls::Request;
 use crate::gradient_push::Push;
 
-/// Share of the steps whose state is stored, per mille. The others are replayed.
+/// A trainer stores the state after this share of its steps, per mille. It replays the others.
 const STORED_SHARE: u64 = 500;
 
 /// The state of a shard, on its way to the trainer's next step.
