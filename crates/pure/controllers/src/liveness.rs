@@ -64,7 +64,7 @@ enum Registration {
     Stale,
     /// The first heartbeat of a process that is older than the registered one.
     Overtaken,
-    /// From a process that was registered, of a node that has no row any more.
+    /// From a process whose registration the rows no longer have. It can register again.
     Deregistered,
     Needed,
 }
@@ -266,6 +266,10 @@ impl Liveness {
         };
         if heartbeat.boot_nonce == 0 || heartbeat.boot_nonce == row.boot_nonce {
             return Registration::Known;
+        }
+        // The cluster was restored from a backup that is older than this process.
+        if heartbeat.incarnation > row.get_node().incarnation {
+            return Registration::Deregistered;
         }
         // This process was registered before, and the node now has another nonce: the process was
         // replaced.

@@ -84,6 +84,18 @@ fn a_heartbeat_does_not_bring_back_a_node_that_has_deregistered() {
 }
 
 #[test]
+fn a_process_that_is_newer_than_a_restored_row_may_register_again() {
+    let mut world = World::settled();
+    world.live_node("node-0");
+    let known = heartbeat("node-0");
+    let newer = Heartbeat { boot_nonce: 99, incarnation: known.incarnation + 1, ..known };
+    let (ticket, mut inputs) = world.heartbeat_input(newer);
+    inputs.push(Input::QuorumConfirmed { ticket });
+    let refusal = answer(&world.step(inputs), ticket).flatten().and_then(|answer| answer.refusal);
+    assert_eq!(refusal, Some(Refusal::Deregistered));
+}
+
+#[test]
 fn a_node_beyond_the_limit_takes_the_place_of_one_that_is_gone() {
     let mut world = World::settled();
     for (node, last_heartbeat) in [("gone-0", 20), ("gone-1", 10)] {
