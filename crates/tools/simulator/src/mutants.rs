@@ -97,7 +97,6 @@ pub const MUTANTS: &[Mutant] = &[
         "a resume changes the arguments of steps that are replayed",
     ),
     mutant("history_ignores_quota", "a job pauses at its quota, and keeps its optional history"),
-    mutant("any_manifest_size", "a holder may state any size for its gradient"),
     mutant("watch_gap", "the controllers miss a change"),
     mutant(
         "replaced_version_read",

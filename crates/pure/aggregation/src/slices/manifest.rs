@@ -33,7 +33,7 @@ impl CheckedManifest {
         let is_valid = tensors.len() == slicing.model().tensors().len()
             && checksums.len() == slicing.count()
             && (0.0..=limits.norm_max.unwrap_or(f64::INFINITY)).contains(norm)
-            && (*total_bytes <= limits.bytes_max || raftgrid_base::mutant::on("any_manifest_size"))
+            && *total_bytes <= limits.bytes_max
             && Hyperparameters::from_bytes(slicing.model(), hyperparameters).is_ok();
         if is_valid { Ok(Self(manifest)) } else { Err(SliceError::Manifest) }
     }
