@@ -64,3 +64,24 @@ def test_a_worker_that_flips_one_bit_is_named_and_a_random_script_blames_none(cl
 
     assert blamed_nodes("worker-2", "is faulty") == ["worker-2"]
     assert blamed_nodes("random", "three computations all differ") == []
+
+
+STATEFUL_SCRIPT = """
+import numpy as np, raftgrid
+job = raftgrid.init()
+job.init_model({"w": np.zeros(2, np.float32)}, raftgrid.SGD(lr=0.1))
+for step in job.rounds():
+    count = step.state or 0
+    next_count = count + (2 if job.node_id == "worker-2" else 1)
+    step.push({"w": np.full(2, count, np.float32)}, state=next_count)
+"""
+
+
+def test_no_node_is_blamed_for_a_state_that_another_has_corrupted(cluster, script):
+    grid = cluster(workers=3, slots=1)
+    script.write_text(STATEFUL_SCRIPT)
+    sizes = ["--shards", 3, "--trainers", 3, "--rounds", 40, "--verify", 1]
+    grid.run("train", script, "--name", "counts", *sizes)
+    grid.run("job", "wait", "counts")
+    audit = json.loads(grid.run("-o", "json", "job", "audit", "counts").stdout)
+    assert audit["faulty_nodes"] == []

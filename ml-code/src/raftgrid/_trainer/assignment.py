@@ -238,6 +238,7 @@ class Assignment:
                     gradient_bytes=len(file),
                     unstored_s=before.unstored_s + compute_s,
                     upload=before.upload,
+                    artifact=stored.artifact,
                 )
                 trainer.states.keep(info.shard, self.after)
         return result

@@ -43,6 +43,17 @@ class Held:
     """How long the steps took since the last upload began."""
     upload: Optional[_Upload] = None
     """Of this state or an earlier one. No gradient has named it yet."""
+    artifact: str = ""
+    """The stored state that the step's gradient has named."""
+
+    def precedes(self, step: StepInfo) -> bool:
+        """Returns whether this is the state that the ledger names for a step.
+
+        A second computation can have the accepted gradient and another state. If it went on from
+        there, other nodes would outvote it, although it may be right.
+        """
+        named = (step.previous_round, step.previous_digest, step.shard_state_artifact)
+        return (self.round, self.digest, self.artifact) == named
 
 
 class _Paced(File):
@@ -91,10 +102,7 @@ class HeldStates:
     def find(self, step: StepInfo) -> Optional[Held]:
         """Returns the state before a step, or None if it must be restored."""
         held = self._held.get(step.shard)
-        if held is not None and (held.round, held.digest) == (
-            step.previous_round,
-            step.previous_digest,
-        ):
+        if held is not None and held.precedes(step):
             return held
         self._held.pop(step.shard, None)
         return None if step.shard_state_artifact or step.replay else Held(ShardState())
@@ -142,7 +150,7 @@ class HeldStates:
             upload.artifact.done() or step.round - first >= REPLAYED_ROUNDS_MAX
         ):
             before.upload = None
-            # A second computation may have stored a newer state. The models before it aren't kept.
+            # The ledger may name a newer state by now. The models before it aren't kept.
             if upload.after_round >= first:
                 artifact = upload.artifact.result()
                 first = upload.after_round + 1
@@ -186,6 +194,7 @@ class HeldStates:
                 artifact = self._backend.put_state(shard_state.to_file(held.state), shard)
             self._backend.send_digest(held.round or 0, shard, held.digest, artifact)
             held.is_stored = True
+            held.artifact = artifact
 
     def _unstored(self) -> List[Tuple[int, Held]]:
         with self.keeping:

@@ -197,7 +197,8 @@ fn commit_at(machine: &mut Machine<'_>, command: &CommitGradient, place: Place) 
     let accepted = !contribution.digest.is_empty();
     let by_winner =
         accepted && contribution.task_id == command.task_id && contribution.epoch == command.epoch;
-    let adds_state = contribution.digest == command.digest
+    let adds_state = by_winner
+        && contribution.digest == command.digest
         && trainer_of(machine, &job_row, &command.task_id, command.epoch).is_ok()
         && shard_states::add_later(
             machine,
