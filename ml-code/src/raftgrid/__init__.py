@@ -39,15 +39,12 @@ from .errors import (
 
 if TYPE_CHECKING:
     from . import schedule
-    from ._diloco import DiLoCo
     from .checkpoint import Checkpoint
     from .client import Client, JobHandle, local_cluster
     from .combine import Clipped, Mean, Median, TrimmedMean
     from .executor._executor import Executor
     from .job import Job, Outcome, PushResult, Step, init
-    from .optimizer import SGD, Adam, AdamW, FedAdam, FedAvg, FedAvgM
-    from .pytorch import DataParallel as DataParallel
-    from .pytorch import split as split
+    from .optimizer import SGD, Adam, AdamW, DiLoCo, FedAdam, FedAvg, FedAvgM
     from .seeds import shard_seed
 
 __version__ = "0.1.0"
@@ -60,8 +57,7 @@ _MODULES = {
     "Checkpoint": "checkpoint",
     "Client": "client",
     "Clipped": "combine",
-    "DataParallel": "pytorch",
-    "DiLoCo": "_diloco",
+    "DiLoCo": "optimizer",
     "Executor": "executor._executor",
     "FedAdam": "optimizer",
     "FedAvg": "optimizer",
@@ -79,7 +75,6 @@ _MODULES = {
     "local_cluster": "client",
     "schedule": "schedule",
     "shard_seed": "seeds",
-    "split": "pytorch",
 }
 
 

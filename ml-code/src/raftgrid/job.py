@@ -383,11 +383,7 @@ def init(
         node_id="local",
         config=parse_config(os.environ.get("RAFTGRID_CONFIG", "")),
     )
-    return Job(
-        LocalBackend(
-            info, has_default_rounds=rounds is None and not os.environ.get("RAFTGRID_ROUNDS")
-        )
-    )
+    return Job(LocalBackend(info))
 
 
 def _setting(name: str, argument: Optional[int], default: int, minimum: int) -> int:

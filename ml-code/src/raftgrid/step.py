@@ -18,7 +18,7 @@ from .seeds import shard_seed
 
 P = TypeVar("P")
 _OF_RANKS = 2
-"""Separates the seeds of ranks from those of batches, in `raftgrid.pytorch`."""
+"""Separates the seeds of ranks from other seeds of a step."""
 
 
 class Step:
@@ -211,11 +211,9 @@ class Step:
         if not self._assignment.has_data(weight):
             return self._assignment.push({}, 0.0, metrics, options)
         self._trainer.check_gradient_is_expected(self._info)
-        pushed = grads
-        grads = grads.module if isinstance(grads, torch_module.WithSettings) else grads
         frozen = self._trainer.check_frozen(self._info, grads)
         if pytree.is_module(grads):
-            contribution = torch_module.gradients(pushed, self._assignment.model(), frozen)
+            contribution = torch_module.gradients(grads, self._assignment.model(), frozen)
         elif pytree.is_single(grads):
             raise TensorFileError(
                 "step.push got one value: pass a dict of gradients or the module, not the loss"

@@ -18,7 +18,7 @@ import numpy as np
 
 from raftgrid._aggregation import round_rule
 from raftgrid._aggregation.combinations import combine, l2_norm
-from raftgrid._tensors import gradient_encoding, hyperparameters, tensor_file
+from raftgrid._tensors import gradient_encoding, tensor_file
 from raftgrid.combine import Combine
 from raftgrid.optimizer import SGD, Adam, AdamW, DiLoCo, FedAdam, FedAvg, FedAvgM
 from raftgrid.schedule import Constant, Cosine, Linear, StepDecay
@@ -231,14 +231,6 @@ def with_changes(gradients: dict, shard: int) -> dict:
     return {**kept, **{f"{name}/change": array for name, array in changed.items()}}
 
 
-def with_settings(data: bytes) -> bytes:
-    """Adds other hyperparameters for each tensor. Every second one is clipped."""
-    rows = [
-        [0.1 * at, 0.05, 0.1 * at, 0.9, 1e-3, at % 3, at % 2 * 0.01, 1.5]
-        for at in range(len(LAYOUT))
-    ]
-    raw = {**gradient_encoding._raw_tensors(data), hyperparameters.NAME: ("F64", np.array(rows))}
-    return bytes(gradient_encoding._to_file(raw))
 
 
 def as_another_writer(data: bytes) -> bytes:
@@ -345,22 +337,6 @@ def round_cases() -> list:
         ),
         round_case(
             "changes in i4, lowest code", "I4", DiLoCo(0.7, 0.9), Constant(), Combine(), 62, **other
-        ),
-        round_case(
-            "settings, adamw",
-            "F16",
-            AdamW(),
-            Cosine(20),
-            Combine(),
-            63,
-            True,
-            rewrite=with_settings,
-        ),
-        round_case(
-            "settings, sgd", "F16", SGD(0.5, 0.9), Constant(), Combine(), 64, rewrite=with_settings
-        ),
-        round_case(
-            "settings, fedadam", "F16", FedAdam(), Constant(), Combine(), 65, rewrite=with_settings
         ),
     ]
 

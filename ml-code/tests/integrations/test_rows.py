@@ -88,7 +88,6 @@ def test_each_row_is_used_once_in_each_epoch_whoever_dies_or_joins(cluster, tmp_
     epochs = [{"first": 0, "last": 32, "used": 40}]
     assert audit["rows"] == {
         "total": 40,
-        "unit": "rows",
         "epochs": epochs,
         "verified": True,
         "fault": "",

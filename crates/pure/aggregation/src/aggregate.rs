@@ -5,18 +5,15 @@ use raftgrid_proto::v1::{Combine as CombineMessage, Optimizer};
 
 use crate::combine::Combiner;
 use crate::contribution::Contribution;
-use crate::hyperparameters::Hyperparameters;
 use crate::mean::Mean;
 use crate::norm::l2_norm;
 use crate::optimizer::{OptimizerError, ServerOptimizer};
-use crate::placed::PlacedContribution;
 use crate::quantization::Bits;
 use crate::rule::RoundRule;
 use crate::tensor_file::TensorFile;
 use crate::train_error::TrainError;
 use crate::update;
 use crate::validation::{ValidationLimits, check_model};
-use crate::window::Window;
 
 /// The result of a round.
 #[derive(Debug, Clone, PartialEq)]
@@ -39,8 +36,6 @@ pub struct Aggregator<'a> {
     state: Option<TensorFile<'a>>,
     rule: RoundRule,
     combiner: Combiner,
-    /// Those of the first contribution.
-    hyperparameters: Option<Hyperparameters>,
 }
 
 impl<'a> Aggregator<'a> {
@@ -72,7 +67,7 @@ impl<'a> Aggregator<'a> {
         let layout = model.layout();
         let combiner =
             Combiner::with_range(0..layout.elements(), layout, shards, rule.combine.strategy)?;
-        Ok(Self { model, state, rule, combiner, hyperparameters: None })
+        Ok(Self { model, state, rule, combiner })
     }
 
     /// Returns the shard that [`Aggregator::add`] expects next, or `None` if all were added.
@@ -88,17 +83,12 @@ impl<'a> Aggregator<'a> {
         let refused = |cause| TrainError::Contribution { shard, cause };
         let contribution = Contribution::parse(layout, bytes, &limits).map_err(refused)?;
         self.combiner.add(shard, &self.rule.combine.prepare(contribution), weight)?;
-        if self.hyperparameters.is_none() {
-            let placed =
-                PlacedContribution::read(layout, &bytes, limits.bytes_max).map_err(refused)?;
-            self.hyperparameters = Some(placed.hyperparameters(layout, &bytes).map_err(refused)?);
-        }
         Ok(())
     }
 
     /// Returns the next model and state. Fails unless every sealed shard was added.
     pub fn finish(self) -> Result<Aggregated, TrainError> {
-        let combined = (self.combiner.finish()?, self.hyperparameters.unwrap_or_default());
+        let combined = self.combiner.finish()?;
         next_model(
             &self.model,
             self.state.as_ref(),
@@ -114,7 +104,7 @@ impl<'a> Aggregator<'a> {
 fn next_model(
     model: &TensorFile<'_>,
     state: Option<&TensorFile<'_>>,
-    (mut combined, hyperparameters): (Mean, Hyperparameters),
+    mut combined: Mean,
     optimizer: &ServerOptimizer,
     update_bits: Option<Bits>,
 ) -> Result<Aggregated, TrainError> {
@@ -123,10 +113,7 @@ fn next_model(
         l2_norm(tensors.filter(|(_, is_change)| !**is_change).map(|(tensor, _)| tensor));
     update::check_names(model.layout(), update_bits)?;
     update::round(model.layout(), &mut combined, update_bits)?;
-    let whole = Window::whole(model.layout());
-    let hyperparameters =
-        update::hyperparameters(hyperparameters, [whole].into_iter(), |_| Ok(combined.clone()))?;
-    let output = optimizer.step(model, (&combined, &hyperparameters), state)?;
+    let output = optimizer.step(model, &combined, state)?;
     check_next("model", &output.model)?;
     check_next("state", &output.state)?;
     Ok(Aggregated {

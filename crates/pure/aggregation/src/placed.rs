@@ -12,9 +12,6 @@ use crate::contribution::{CHANGE_SUFFIX, Contribution, SCALE_SUFFIX};
 use crate::dtype::Dtype;
 use crate::encoding::Values;
 use crate::header::{FileTensor, parse_header, read_header};
-use crate::hyperparameters::{
-    COLUMNS, HYPERPARAMETERS_NAME, Hyperparameters, HyperparametersError,
-};
 use crate::limits::CHECK_WINDOW_BYTES;
 use crate::norm::RunningNorm;
 use crate::quantization::{Bits, blocks_of, is_valid_scale};
@@ -101,8 +98,6 @@ impl Place {
 pub(crate) struct PlacedContribution {
     /// One for each tensor of the model, in canonical order. Files with equal headers share them.
     places: Arc<Vec<Place>>,
-    /// The bytes of the file that have its hyperparameters, which may be none.
-    hyperparameters: Range<u64>,
 }
 
 impl PlacedContribution {
@@ -124,14 +119,10 @@ impl PlacedContribution {
         source: &dyn Source,
     ) -> Result<Self, ValidationError> {
         let tensors = parse_header(header, source.total_bytes())?.tensors;
-        let (places, hyperparameters) = places(model, tensors, source)?;
-        let placed = Self { places: Arc::new(places), hyperparameters };
-        placed.hyperparameters(model, source)?;
-        Ok(placed)
+        Ok(Self { places: Arc::new(places(model, tensors, source)?) })
     }
 
-    /// Uses the locations of another file with an equal header. Only scales and hyperparameters are
-    /// read.
+    /// Uses the locations of another file with an equal header. Only scales are read.
     pub(crate) fn matching(
         model: &Layout,
         other: &Self,
@@ -140,20 +131,7 @@ impl PlacedContribution {
         for (spec, place) in model.tensors().iter().zip(other.places.iter()) {
             check_scales(spec, place, source)?;
         }
-        other.hyperparameters(model, source)?;
         Ok(other.clone())
-    }
-
-    pub(crate) fn hyperparameters(
-        &self,
-        model: &Layout,
-        source: &dyn Source,
-    ) -> Result<Hyperparameters, ValidationError> {
-        let mut bytes = vec![0; (self.hyperparameters.end - self.hyperparameters.start) as usize];
-        if !bytes.is_empty() {
-            source.read_at(self.hyperparameters.start, &mut bytes)?;
-        }
-        Ok(Hyperparameters::from_bytes(model, &bytes)?)
     }
 
     /// For a tensor file that has exactly the model's layout.
@@ -165,7 +143,7 @@ impl PlacedContribution {
         };
         let places =
             tensor_file.layout.tensors().iter().zip(&tensor_file.starts).map(place).collect();
-        Self { places: Arc::new(places), hyperparameters: 0..0 }
+        Self { places: Arc::new(places) }
     }
 
     /// Returns one location for each tensor of the model, in canonical order.
@@ -300,13 +278,13 @@ pub(crate) fn read_model(
     Ok(tensor_file)
 }
 
-/// Locates each tensor of the model in the file, in canonical order, and the hyperparameters.
+/// Locates each tensor of the model in the file, in canonical order.
 /// Reports the first error by name.
 fn places(
     model: &Layout,
     tensors: Vec<FileTensor>,
     source: &dyn Source,
-) -> Result<(Vec<Place>, Range<u64>), ValidationError> {
+) -> Result<Vec<Place>, ValidationError> {
     let mut file: BTreeMap<String, FileTensor> =
         tensors.into_iter().map(|tensor| (tensor.name.clone(), tensor)).collect();
     let mut by_name: Vec<(usize, &TensorSpec)> = model.tensors().iter().enumerate().collect();
@@ -352,20 +330,10 @@ fn places(
         check_scales(spec, &place, source)?;
         places[index] = Some(place);
     }
-    let hyperparameters = match file.remove(HYPERPARAMETERS_NAME) {
-        None => 0..0,
-        Some(table) if table.dtype == FileDtype::F64 && table.shape == [places.len(), COLUMNS] => {
-            table.start..table.start + (places.len() * COLUMNS * size_of::<f64>()) as u64
-        }
-        Some(_) => return Err(HyperparametersError::Shape.into()),
-    };
     if let Some(name) = file.into_keys().next() {
         return Err(ValidationError::Unknown(name));
     }
-    Ok((
-        places.into_iter().map(|place| place.expect("every tensor was located")).collect(),
-        hyperparameters,
-    ))
+    Ok(places.into_iter().map(|place| place.expect("every tensor was located")).collect())
 }
 
 fn quantized(

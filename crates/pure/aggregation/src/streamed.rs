@@ -9,8 +9,8 @@
 //!
 //! [`apply_update`] repeats only the last step, with the file of the update.
 //!
-//! Three values depend on all elements. The norm used for clipping a contribution has a separate
-//! pass over that contribution, and that for clipping the update one over all of them. The norm of
+//! Two values depend on all elements. The norm used for clipping a contribution has a separate
+//! pass over that contribution. The norm of
 //! the combined contribution continues from window to window, in its fixed tree. A window never
 //! splits a block of quantized values. Everything else is computed separately for each element, so
 //! the choice of windows cannot affect the result. The bytes equal those of [`crate::aggregate()`];
@@ -25,7 +25,6 @@ use crate::contribution::{Contribution, clipping_factor};
 use crate::dtype::Dtype;
 use crate::encoding::Values;
 use crate::header::read_header;
-use crate::hyperparameters::Hyperparameters;
 use crate::limits::{APPLY_WINDOW_ELEMENTS, HEADERS_KEPT_MAX};
 use crate::mean::Mean;
 use crate::norm::RunningNorm;
@@ -98,9 +97,11 @@ pub fn sum_streamed(
     update::check_names(layout, bits)?;
     let shards: Vec<u32> = inputs.contributions.iter().map(|(shard, _)| *shard).collect();
     let mut cache = ContributionCache::new(layout, shards.len(), rule.combine.clip_norm);
-    // Only an update file needs to know on what all contributions agree.
-    let count = if update_file.is_some() { shards.len() } else { 1 };
-    let (agreements, hyperparameters) = read_headers(&mut inputs, &mut cache, count)?;
+    let writer = update_file.map(|sink| {
+        let agreements = read_agreements(&mut inputs, &mut cache)?;
+        UpdateWriter::begin(layout, &agreements, bits, sink)
+    });
+    let mut writer = writer.transpose()?;
     let mut buffer = Vec::new();
     let mut combine = |window: &Window| {
         let elements = window.layout.elements();
@@ -116,23 +117,15 @@ pub fn sum_streamed(
         }
         Ok::<_, TrainError>(combiner.finish()?)
     };
-    let windows = || {
-        Windows::new(layout, window_elements(rule.combine.strategy, shards.len(), sizes))
-            .with_whole_blocks(if bits.is_some() { SCALE_BLOCK_ELEMENTS } else { 1 })
-    };
-    let hyperparameters = &update::hyperparameters(hyperparameters, windows(), |window| {
-        let mut combined = combine(window)?;
-        update::round(&window.layout, &mut combined, bits).map(|_| combined)
-    })?;
-    let writer = update_file
-        .map(|sink| UpdateWriter::begin(layout, &agreements, hyperparameters, bits, sink));
-    let mut writer = writer.transpose()?;
+    let windows =
+        &mut Windows::new(layout, window_elements(rule.combine.strategy, shards.len(), sizes))
+            .with_whole_blocks(if bits.is_some() { SCALE_BLOCK_ELEMENTS } else { 1 });
     let mut norm = RunningNorm::default();
     let mut weight_sum = 0.0;
     let update_of = &mut |window: &Window| {
         let mut combined = combine(window)?;
         weight_sum = combined.weight_sum;
-        update::add_to_norm(&mut norm, window, &combined, |_| true);
+        update::add_to_norm(&mut norm, window, &combined);
         let quantized = update::round(&window.layout, &mut combined, bits)?;
         let pieces = update::pieces(&window.layout, &combined, &quantized);
         writer.as_mut().map_or(Ok(()), |writer| writer.write(window, pieces))?;
@@ -140,40 +133,26 @@ pub fn sum_streamed(
     };
     let source = inputs.model;
     let state = inputs.state;
-    let windows = &mut windows();
-    rule.optimizer.visit(Pass {
-        source,
-        model: &model,
-        state,
-        hyperparameters,
-        windows,
-        update_of,
-        outputs,
-    })?;
+    rule.optimizer.visit(Pass { source, model: &model, state, windows, update_of, outputs })?;
     Ok(AggregationStats { weight_sum, gradient_norm: norm.norm() })
 }
 
-/// Returns on what the first `count` contributions agree, and the hyperparameters of the first.
-fn read_headers(
+/// Returns on what all contributions agree.
+fn read_agreements(
     inputs: &mut Inputs<'_>,
     cache: &mut ContributionCache<'_>,
-    count: usize,
-) -> Result<(Vec<Agreement>, Hyperparameters), TrainError> {
+) -> Result<Vec<Agreement>, TrainError> {
     let layout = cache.model;
     let mut agreements = Agreement::for_model(layout);
-    let mut hyperparameters = Hyperparameters::default();
-    for (number, &(shard, _)) in inputs.contributions.iter().enumerate().take(count) {
+    for (number, &(shard, _)) in inputs.contributions.iter().enumerate() {
         let file = (inputs.open)(number)?;
         let refused = |cause| TrainError::Contribution { shard, cause };
         let (placed, _) = cache.placed(number, file.as_ref()).map_err(refused)?;
         for (agreement, place) in agreements.iter_mut().zip(placed.places()) {
             agreement.add(place.is_change, place.encoding == Encoding::Zeros);
         }
-        if number == 0 {
-            hyperparameters = placed.hyperparameters(layout, file.as_ref()).map_err(refused)?;
-        }
     }
-    Ok((agreements, hyperparameters))
+    Ok(agreements)
 }
 
 /// Computes the same model and state as [`sum_streamed`], from the update that it wrote. `state` is
@@ -188,21 +167,11 @@ pub fn apply_update(
     let model = read_model(source, &ValidationLimits::default()).map_err(TrainError::Model)?;
     let placed = PlacedContribution::read(&model.layout, update, MODEL_BYTES_MAX)
         .map_err(TrainError::Update)?;
-    let hyperparameters =
-        &placed.hyperparameters(&model.layout, update).map_err(TrainError::Update)?;
     let mut buffer = Vec::new();
     let update_of =
         &mut |window: &Window| Ok(update::decode(&placed.window(window, update, &mut buffer)?));
     let windows = &mut Windows::new(&model.layout, APPLY_WINDOW_ELEMENTS);
-    optimizer.visit(Pass {
-        source,
-        model: &model,
-        state,
-        hyperparameters,
-        windows,
-        update_of,
-        outputs,
-    })
+    optimizer.visit(Pass { source, model: &model, state, windows, update_of, outputs })
 }
 
 /// One pass of the optimizer over a model.
@@ -210,7 +179,6 @@ pub(crate) struct Pass<'a, 'o> {
     pub source: &'a dyn Source,
     pub model: &'a PlacedTensorFile,
     pub state: Option<&'a dyn Source>,
-    pub hyperparameters: &'a Hyperparameters,
     pub windows: &'a mut dyn Iterator<Item = Window>,
     pub update_of: &'a mut dyn FnMut(&Window) -> Result<Mean, TrainError>,
     pub outputs: Outputs<'o>,
@@ -222,7 +190,7 @@ impl Visitor for Pass<'_, '_> {
     fn visit<const N: usize>(self, algorithm: &impl Elementwise<N>) -> Self::Output {
         let mut step = Step::begin(algorithm, self.source, self.state, self.model, self.outputs)?;
         for window in self.windows {
-            step.window(&window, &(self.update_of)(&window)?, self.hyperparameters)?;
+            step.window(&window, &(self.update_of)(&window)?)?;
         }
         step.finish()
     }
@@ -370,12 +338,7 @@ impl<'m, 'a, 'o, A: Elementwise<N>, const N: usize> Step<'m, 'a, 'o, A, N> {
     }
 
     /// Reads, updates and writes the elements of a window.
-    fn window(
-        &mut self,
-        window: &Window,
-        combined: &Mean,
-        hyperparameters: &Hyperparameters,
-    ) -> Result<(), TrainError> {
+    fn window(&mut self, window: &Window, combined: &Mean) -> Result<(), TrainError> {
         let (source, placed) = &self.model;
         let checked = placed.window(window, *source, &mut self.before)?;
         check_window_finite(window, &checked).map_err(TrainError::Model)?;
@@ -399,8 +362,7 @@ impl<'m, 'a, 'o, A: Elementwise<N>, const N: usize> Step<'m, 'a, 'o, A, N> {
             let out = &mut self.after[place.clone()];
             let slots_out = self.slots_after.each_mut().map(|slot| &mut slot[place.clone()]);
             let tensor = window.pieces[index].tensor;
-            let step = (!combined.changes[index])
-                .then(|| self.steps.next_of(tensor, spec, hyperparameters));
+            let step = (!combined.changes[index]).then(|| self.steps.next_of(tensor, spec));
             match spec.dtype {
                 Dtype::F32 => step_tensor::<f32, N>(
                     self.algorithm,

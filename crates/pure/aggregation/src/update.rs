@@ -11,7 +11,6 @@ use safetensors::Dtype as FileDtype;
 use crate::contribution::{CHANGE_SUFFIX, Contribution, SCALE_SUFFIX};
 use crate::dtype::Dtype;
 use crate::header::{HeaderWriter, parse_header};
-use crate::hyperparameters::{COLUMNS, HYPERPARAMETERS_NAME, Hyperparameters};
 use crate::mean::Mean;
 use crate::norm::RunningNorm;
 use crate::placed::{Encoding, Place};
@@ -77,36 +76,15 @@ pub(crate) fn decode(update: &Contribution<'_>) -> Mean {
 }
 
 /// Adds the gradients of the next window to a norm, of the tensors for which `counts` is true.
-pub(crate) fn add_to_norm(
-    norm: &mut RunningNorm,
-    window: &Window,
-    combined: &Mean,
-    counts: impl Fn(usize) -> bool,
-) {
+pub(crate) fn add_to_norm(norm: &mut RunningNorm, window: &Window, combined: &Mean) {
     let tensors = window.layout.split(&combined.data).zip(&combined.changes);
     for (piece, ((spec, data), is_change)) in window.pieces.iter().zip(tensors) {
         match spec.dtype {
-            _ if *is_change || !counts(piece.tensor) => {}
+            _ if *is_change => {}
             Dtype::F32 => norm.add_bytes::<f32>(piece.tensor, data),
             Dtype::F64 => norm.add_bytes::<f64>(piece.tensor, data),
         }
     }
-}
-
-/// Returns the hyperparameters of the update, from those of the first contribution. It calls
-/// `update_of` for all windows, but only if a tensor is clipped.
-pub(crate) fn hyperparameters(
-    given: Hyperparameters,
-    windows: impl Iterator<Item = Window>,
-    mut update_of: impl FnMut(&Window) -> Result<Mean, TrainError>,
-) -> Result<Hyperparameters, TrainError> {
-    let mut norm = RunningNorm::default();
-    if given.needs_norm() {
-        for window in windows {
-            add_to_norm(&mut norm, &window, &update_of(&window)?, |tensor| given.clips(tensor));
-        }
-    }
-    Ok(given.with_norm(norm.norm()))
 }
 
 /// What all contributions of a round have in common for one tensor.
@@ -146,20 +124,15 @@ pub(crate) struct UpdateWriter<'s> {
 }
 
 impl<'s> UpdateWriter<'s> {
-    /// Writes the header and the hyperparameters.
+    /// Writes the header.
     pub(crate) fn begin(
         model: &Layout,
         agreements: &[Agreement],
-        hyperparameters: &Hyperparameters,
         bits: Option<Bits>,
         sink: &'s mut dyn Sink,
     ) -> Result<Self, TrainError> {
         let mut header = HeaderWriter::new(None);
         let mut places = Vec::new();
-        let table = hyperparameters.to_bytes();
-        if !table.is_empty() {
-            header.add(HYPERPARAMETERS_NAME, FileDtype::F64, &[agreements.len(), COLUMNS]);
-        }
         for (spec, agreement) in model.tensors().iter().zip(agreements) {
             let encoding = agreement.encoding(spec, bits);
             let is_change = agreement.is_change;
@@ -185,7 +158,7 @@ impl<'s> UpdateWriter<'s> {
         // With their scales, the tensors may be too many for a reader.
         parse_header(&header, total_bytes).map_err(TrainError::UpdateHeader)?;
         sink.begin(total_bytes)?;
-        sink.write_at(0, &[&header[..], &table].concat())?;
+        sink.write_at(0, &header)?;
         Ok(Self { sink, data_start: header.len() as u64, places })
     }
 

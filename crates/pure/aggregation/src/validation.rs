@@ -6,7 +6,6 @@
 use raftgrid_proto::limits::MODEL_BYTES_MAX;
 
 use crate::dtype::Dtype;
-use crate::hyperparameters::HyperparametersError;
 use crate::limits::BLOCK_ELEMENTS;
 use crate::norm::l2_norm;
 use crate::source::{Source, SourceError};
@@ -91,8 +90,6 @@ pub enum ValidationError {
          {expected:?}"
     )]
     PackedShape { tensor: String, found: Vec<usize>, expected: Vec<usize> },
-    #[error(transparent)]
-    Hyperparameters(#[from] HyperparametersError),
     /// The tensor contains NaN or infinity.
     #[error("tensor `{tensor}` is not finite: element {element} is {value}")]
     NotFinite {

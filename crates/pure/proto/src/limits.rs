@@ -80,12 +80,6 @@ pub const SCALE_BLOCK_ELEMENTS: usize = 256;
 /// A trainer replays at most this many rounds to restore the state of a shard.
 pub const REPLAYED_ROUNDS_MAX: u32 = 16;
 
-/// Bytes of the state of a loop that are in the ledger. Larger values are in artifacts.
-pub const LOOP_STATE_BYTES_MAX: usize = 16 << 10;
-
-/// Artifacts of the state of a loop.
-pub const LOOP_ARTIFACTS_MAX: usize = 64;
-
 /// A job pauses if so many rounds or updates in a row have a gradient that isn't finite.
 pub const SKIPPED_IN_A_ROW_MAX: u32 = 20;
 

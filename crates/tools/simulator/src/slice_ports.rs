@@ -145,8 +145,7 @@ fn malform(response: &mut SliceResponse, random: u64) {
             3 => manifest.norm = f64::NAN,
             4 => manifest.checksums.clear(),
             5 => manifest.tensors.push(Default::default()),
-            6 => manifest.hyperparameters.push(1),
-            7 => response.clear_manifest(),
+            6 | 7 => response.clear_manifest(),
             _ => {}
         }
     }

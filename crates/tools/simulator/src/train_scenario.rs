@@ -9,7 +9,6 @@
 
 use std::collections::BTreeMap;
 
-use raftgrid_aggregation::hyperparameters::HYPERPARAMETERS_NAME;
 use raftgrid_aggregation::tensor_file::f32s;
 use raftgrid_aggregation::{
     Aggregator, Dtype, Layout, RoundRule, TensorFile, TensorSpec, TrainError, shard_seed,
@@ -291,13 +290,12 @@ impl TrainScenario {
         let tensor_file =
             TensorFile::parse(model).expect("a verified model must be a valid tensor file");
         let values: Vec<f32> = tensor_file.tensors().flat_map(|(_, data)| f32s(data)).collect();
-        let file = self.tensor_file(&mut |place| match payload {
+        self.tensor_file(&mut |place| match payload {
             Payload::NotFinite if place == 0 => f32::NAN,
             Payload::Correct | Payload::Different | Payload::NotFinite => {
                 0.125 * values[place] + number(&mut rng)
             }
-        });
-        if self.seed.is_multiple_of(3) { with_hyperparameters(&file, round) } else { file }
+        })
     }
 
     /// Returns the weight of a shard's contribution.
@@ -378,27 +376,6 @@ fn family(name: &str) -> &str {
 
 fn submit(spec: JobSpec) -> Kind {
     Kind::submit_job(SubmitJob { spec: Some(spec).into(), ..SubmitJob::default() })
-}
-
-/// Adds settings that differ between tensors and between rounds. All but the first tensor are
-/// clipped.
-fn with_hyperparameters(gradient: &[u8], round: u64) -> Vec<u8> {
-    let tensor_file = TensorFile::parse(gradient).expect("a gradient must be a valid tensor file");
-    let (specs, data): (Vec<TensorSpec>, Vec<&[u8]>) =
-        tensor_file.tensors().map(|(spec, data)| (spec.clone(), data)).unzip();
-    let row = |tensor: usize| {
-        [0.01 * (round as f64 + tensor as f64), 0.1, 0.5, 0.9, 1e-3, 1.0, tensor.min(1) as f64, 1.0]
-    };
-    let table: Vec<u8> = (0..specs.len()).flat_map(row).flat_map(f64::to_le_bytes).collect();
-    let spec = TensorSpec {
-        name: HYPERPARAMETERS_NAME.to_owned(),
-        dtype: Dtype::F64,
-        shape: vec![specs.len(), 8],
-    };
-    // F64 tensors come first.
-    let layout =
-        Layout::new([vec![spec], specs].concat()).expect("the layout of a scenario must be valid");
-    layout.write(&[vec![&table[..]], data].concat()).expect("each tensor must have its data")
 }
 
 fn optimizer(rng: &mut Rng) -> Optimizer {

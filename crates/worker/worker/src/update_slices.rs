@@ -7,9 +7,7 @@ use crossbeam::channel::bounded;
 use raftgrid_aggregation::slices::{
     Check, SliceClient, SliceError, Slicing, apply_slices, checksum, fetch_request, requests_ahead,
 };
-use raftgrid_aggregation::{
-    Hyperparameters, Outputs, RoundRule, Source, SourceError, TrainError, model_layout,
-};
+use raftgrid_aggregation::{Outputs, RoundRule, Source, SourceError, TrainError, model_layout};
 use raftgrid_proto::v1::{SlicePort, UpdateSlices};
 
 #[derive(Debug, thiserror::Error)]
@@ -60,7 +58,5 @@ pub fn apply(
             SourceError::new(FetchError { index, address: ports[index].address.clone(), cause })
         })
     };
-    let hyperparameters = Hyperparameters::from_bytes(slicing.model(), &update.hyperparameters)
-        .map_err(SourceError::new)?;
-    apply_slices((model, state), (rule, &hyperparameters), &slicing, &mut next, outputs, None)
+    apply_slices((model, state), rule, &slicing, &mut next, outputs, None)
 }

@@ -127,8 +127,7 @@ def next_model(
             except TensorFileError as error:
                 raise _diverged("model", str(error)) from error
     step = scheduled(optimizer, schedule, round)
-    settings = gradient_encoding.settings(params, contributions[0][1])
-    params_next, state_next = server_step(step, params, update, before, without_gradient, settings)
+    params_next, state_next = server_step(step, params, update, before, without_gradient)
     for what, arrays in (("model", params_next), ("state", state_next)):
         wrong = tensor_file.not_finite(arrays)
         if wrong is not None:

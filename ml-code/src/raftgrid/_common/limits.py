@@ -52,22 +52,9 @@ KEY_WATCH_S = 5.0
 """How long one watch of a key lasts. After it, the key is read again, maybe from another
 replica."""
 
-BATCHES_PER_UPDATE_MAX = 4096
-"""Batches that a PyTorch loop may take without a call of `optimizer.step()`."""
 NEGLIGIBLE_WEIGHT = 1e-30
 """The weight of a step without a gradient. It doesn't count beside another one. A round in which
 all weights are 0 fails."""
-VARIABLE_DEPTH_MAX = 8
-"""Levels of containers and objects below a variable of a loop."""
-COMPARED_ITEMS_MAX = 4096
-"""Items of a container that are compared in each step. A longer one has changed if its length
-has."""
-FIRST_COPY_BYTES_MAX = 256 << 20
-"""Bytes of a variable that is copied before the loop, in case the loop changes it."""
-LOOP_FILES_MAX = 48
-"""Files of a job's outputs that a new trainer gets: the newest ones."""
-WORKER_POOLS_MAX = 8
-"""Shards for which one process keeps the workers of a DataLoader. It loads further ones itself."""
 
 REJECTED_STEPS_KEPT = 16_384
 """Rejected steps that a trainer remembers."""
@@ -81,8 +68,6 @@ FROZEN_COPY_BYTES_MAX = 64 << 20
 """Bytes of a frozen tensor that are copied from a GPU at once."""
 STAGING_BYTES = 64 << 20
 """Pinned memory for copies between a GPU and the host. A multiple of 64."""
-ROUNDS_UNLIMITED = 1 << 62
-"""Rounds of a job without a cluster that lasts until its loop ends."""
 ROWS_MAX = 1 << 62
 """Rows of an epoch."""
 HELD_STATES_BYTES_MAX = 64 << 30

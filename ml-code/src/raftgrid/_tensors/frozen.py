@@ -19,7 +19,7 @@ Tensors = Dict[str, Any]
 """Tensors of torch, by their names in a model."""
 
 _DTYPES = {**DTYPES, "float8_e4m3fn": "F8_E4M3", "float8_e5m2": "F8_E5M2", "complex64": "C64"}
-_DECLARE = "pass trained_later=[layer] to init_model, to the `with` block or to the callback"
+_DECLARE = "pass trained_later=[layer] to init_model, to Run or to the callback"
 
 
 class Description(NamedTuple):
@@ -92,11 +92,6 @@ def _candidates(module: Any) -> Tensors:
     """A buffer has no flag that says whether it changes. But the base of PEFT is meant to be
     constant, and a quantized one may have all its weights in buffers."""
     buffers = torch_module.buffers(module) if adapter.find(module) is not None else {}
-    buffers = {
-        name: buffer
-        for name, buffer in buffers.items()
-        if not name.startswith(torch_module.SHARED_PREFIX)
-    }
     return {**torch_module.all_parameters(module), **buffers}
 
 

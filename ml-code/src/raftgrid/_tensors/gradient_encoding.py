@@ -20,7 +20,7 @@ import numpy as np
 
 from .._generated.wire_limits import TENSOR_HEADER_BYTES_MAX
 from ..errors import TensorFileError
-from . import hyperparameters, quantization, tensor_file
+from . import quantization, tensor_file
 from .tensor_file import Params, Values
 
 SCALE_SUFFIX = "/scale"
@@ -49,12 +49,6 @@ def changes(model: Mapping[str, np.ndarray], data: bytes) -> Set[str]:
     return set(model).difference(_raw_tensors(data))
 
 
-def settings(
-    model: Mapping[str, np.ndarray], data: bytes
-) -> Dict[str, hyperparameters.TensorSettings]:
-    """Returns the hyperparameters of a file, which may have none."""
-    table = None if hyperparameters.NAME in model else _raw_tensors(data).get(hyperparameters.NAME)
-    return {} if table is None else hyperparameters.from_array(model, table[1])
 
 
 def encode(params: Mapping[str, np.ndarray], encoding: str) -> bytes:
@@ -162,8 +156,6 @@ def decode(model: Mapping[str, np.ndarray], data: bytes) -> Params:
         wrong = tensor_file.not_finite({name: params[name]})
         if wrong is not None:
             raise TensorFileError(wrong)
-    if hyperparameters.NAME in raw:
-        hyperparameters.from_array(model, raw.pop(hyperparameters.NAME)[1])
     if raw:
         raise TensorFileError(f"tensor `{min(raw)}` is unknown: the model does not have it")
     return params

@@ -13,7 +13,7 @@ from functools import lru_cache
 import numpy as np
 
 from .._generated.wire_limits import SKETCH_BYTES_MAX
-from . import hyperparameters, tensor_file
+from . import tensor_file
 
 BUCKETS = SKETCH_BYTES_MAX // 4
 _BLOCK_VALUES = 1 << 18
@@ -38,8 +38,7 @@ def of_contribution(contribution: tensor_file.Values) -> bytes:
     """Returns one sketch of all tensors in float32, as the ledger keeps it."""
     found = np.zeros(BUCKETS)
     for name, array in tensor_file.canonical(contribution):
-        if name != hyperparameters.NAME:
-            found += of_array(array, name)
+        found += of_array(array, name)
     return found.astype("<f4").tobytes()
 
 

@@ -21,12 +21,10 @@ from typing import Any, Container, Dict, Mapping, NamedTuple, Optional, Set
 import numpy as np
 
 from ..errors import TensorFileError
-from . import gpu_copies, hyperparameters, tensor_file
+from . import gpu_copies, tensor_file
 from .gradient_encoding import CHANGE_SUFFIX, change
 from .tensor_file import Params
 
-SHARED_PREFIX = "raftgrid_shared_"
-"""Begins the names of the buffers that `shared_state` adds to a model. A module may lack them."""
 _CHECKPOINTED = "_checkpoint_wrapped_module."
 """Activation checkpointing adds it to names, and removes it again in the state_dict."""
 
@@ -34,13 +32,6 @@ _CHECKPOINTED = "_checkpoint_wrapped_module."
 warnings.filterwarnings("ignore", "The given NumPy array is not writable", module=__name__)
 
 
-class WithSettings(NamedTuple):
-    """A module for `Step.push`, with the optimizer's settings of this step. It may have no
-    gradient."""
-
-    module: Any
-    settings: Mapping[Any, hyperparameters.TensorSettings]
-    """For each parameter."""
 
 
 def values(
@@ -92,26 +83,17 @@ def untrained(module: Any) -> Set[str]:
     } | set(buffers(module))
 
 
-def gradients(pushed: Any, model: Mapping[str, np.ndarray], frozen: Container[str]) -> Params:
+def gradients(module: Any, model: Mapping[str, np.ndarray], frozen: Container[str]) -> Params:
     """Returns a contribution: the `.grad` of each parameter, and the changes of other tensors. A
-    parameter without `.grad` hasn't changed. Raises TensorFileError if no parameter has one.
-
-    pushed: a module, or `WithSettings`.
-    """
-    module, settings = pushed if isinstance(pushed, WithSettings) else (pushed, None)
+    parameter without `.grad` hasn't changed. Raises TensorFileError if no parameter has one."""
     own = parameters(module, frozen)
-    if settings is None and all(parameter.grad is None for parameter in own.values()):
+    if all(parameter.grad is None for parameter in own.values()):
         raise TensorFileError(
             "no parameter of the module has a gradient: "
             "call loss.backward() before step.push(module)"
         )
     found = arrays({name: it.grad for name, it in own.items() if it.grad is not None})
     found.update({name + CHANGE_SUFFIX: change() for name, it in own.items() if it.grad is None})
-    if settings is not None:
-        by_name = {
-            name: settings[parameter] for name, parameter in own.items() if parameter in settings
-        }
-        found[hyperparameters.NAME] = hyperparameters.to_array(model, by_name)
     for name, array in buffer_values(module, frozen).items():
         if name in model:
             found[name + CHANGE_SUFFIX] = change(model[name], array)
@@ -125,11 +107,6 @@ def fill(module: Any, model: Mapping[str, np.ndarray], frozen: Container[str] = 
 
     own = parameters(module, frozen)
     tensors = {**own, **{name: buffer for name, buffer in buffers(module).items() if name in model}}
-    model = {
-        name: array
-        for name, array in model.items()
-        if name in tensors or not name.startswith(SHARED_PREFIX)
-    }
     wrong = tensor_file.difference(
         model, {name: _like(tensor, name in own) for name, tensor in tensors.items()}
     )

@@ -10,13 +10,12 @@ from typing import Any, Mapping, NamedTuple, Optional, Tuple
 
 from .._aggregation.weighted_mean import mean_metrics
 from .._common.limits import NEGLIGIBLE_WEIGHT
-from .._tensors import gradient_encoding, hyperparameters, nested_values, sketch, tensor_file
+from .._tensors import gradient_encoding, nested_values, sketch, tensor_file
 from .._tensors.tensor_file import Params, Values
 from ..errors import RaftgridError, TensorFileError
 from .backend import GradientInfo, Outcome, PushResult, StepInfo
 from .data_rows import RowReader
 from .held_states import Held
-from .loop_states import Files
 from .reports import metrics_json
 from .shard_state import ShardState
 from .snapshot import Snapshot
@@ -60,8 +59,6 @@ class Assignment:
         """True if the shard keeps its state from before this step, whatever the script has now."""
         self.after: Optional[Held] = None
         """The state after this step, once its gradient counts."""
-        self.loop_files: Optional[Files] = None
-        """The state of the loop after this step. Only that of shard 0 is sent."""
         seed = None if trainer.is_private else trainer.backend.info.seed
         island = trainer.island
         self.rows = RowReader(
@@ -152,10 +149,7 @@ class Assignment:
             self.keeps_state = not script
         elif not tensor_file.are_finite(contribution):
             _log.warning("%s is skipped, because its gradient isn't finite", self.info)
-            settings = {
-                name: array for name, array in contribution.items() if name == hyperparameters.NAME
-            }
-            file = tensor_file.to_file({**gradient_encoding.unchanged(self.model()), **settings})
+            file = tensor_file.to_file(gradient_encoding.unchanged(self.model()))
             self.is_skipped = True
             self.keeps_state = True
             weight = NEGLIGIBLE_WEIGHT
@@ -214,16 +208,11 @@ class Assignment:
         before = self.before
         stored = trainer.states.end_step(info, before, state)
         rows = self.rows.span if weight > 0.0 and self.rows.span.length else None
-        loop = (
-            trainer.loop_states.write(self.loop_files)
-            if self.loop_files and info.shard == 0
-            else None
-        )
         result = trainer.backend.push(
             info,
             file,
             GradientInfo(
-                weight, metrics, stored, rows, compute_s, loop, self._sketch, self.is_skipped
+                weight, metrics, stored, rows, compute_s, self._sketch, self.is_skipped
             ),
         )
         with trainer.states.keeping:

@@ -87,8 +87,6 @@ class StepInfo(NamedTuple):
     """The shard's steps since its state was stored, the oldest first."""
     gradient_digest: bytes = b""
     """For a step of `replay`: SHA-256 of its accepted gradient."""
-    loop_state: bytes = b""
-    """`LoopState.data` before this round."""
 
     def __str__(self) -> str:
         return f"Step(round={self.round}, shard={self.shard}/{self.num_shards})"
@@ -103,11 +101,6 @@ class StoredState(NamedTuple):
     """It must then replay the shard's steps of this many rounds."""
 
 
-class LoopState(NamedTuple):
-    """What shard 0 hands to all steps of the next round. See `loop_states`."""
-
-    data: bytes
-    artifacts: Tuple[str, ...]
 
 
 class GradientInfo(NamedTuple):
@@ -118,7 +111,6 @@ class GradientInfo(NamedTuple):
     state: StoredState
     rows: Optional[RowSpan]
     compute_s: float
-    loop_state: Optional[LoopState] = None
     sketch: bytes = b""
     is_skipped: bool = False
     """The step's gradient wasn't finite, so the file changes nothing."""
@@ -171,12 +163,7 @@ class Backend(Protocol):
     def final_version(self) -> Optional[int]:
         """Returns the version of the last model, or None for the newest."""
 
-    def final_loop_state(self) -> Optional[bytes]:
-        """Returns `LoopState.data` after the last round. None until `next_step` has seen the job's
-        end."""
 
-    def has_trained(self) -> bool:
-        """Returns whether the job has committed a round."""
 
     def stop(self) -> None:
         """Completes the job with its newest model."""

@@ -31,8 +31,6 @@ class RowSpan(NamedTuple):
     first: int = 0
     """The cursor: how many rows the shard has used before, in all epochs."""
     length: int = 0
-    counts_batches: bool = False
-    """True if the numbers are batches of a sampler, which may repeat rows."""
 
 
 class RowReader:

@@ -13,12 +13,11 @@ from typing import Dict, List, NamedTuple, Optional, Tuple
 
 from .._aggregation import weighted_mean
 from .._aggregation.round_rule import RoundRule
-from .._common.limits import ROUNDS_UNLIMITED
 from .._generated.wire_limits import SKIPPED_IN_A_ROW_MAX
 from .._tensors import gradient_encoding, tensor_file
 from ..errors import RaftgridError, TensorFileError
 from ..seeds import shard_seed
-from .backend import GradientInfo, JobInfo, LoopState, Outcome, PushResult, StepInfo
+from .backend import GradientInfo, JobInfo, Outcome, PushResult, StepInfo
 from .data_rows import RowSpan
 from .snapshot import Snapshot
 
@@ -36,9 +35,8 @@ class LocalBackend:
     """Yields the shards of a round in order. The next model is made when the first step of the next
     round is requested."""
 
-    def __init__(self, info: JobInfo, has_default_rounds: bool = False) -> None:
+    def __init__(self, info: JobInfo) -> None:
         self.info = info
-        self._has_default_rounds = has_default_rounds
         self.metrics: List[Dict[str, float]] = []
         """Mean metrics of each committed round."""
         self._models: List[bytes] = []
@@ -51,15 +49,7 @@ class LocalBackend:
         self._rejection = ""
         self._skipping_rounds = 0
         self._is_stopped = False
-        self._loop_state = LoopState(b"", ())
-        self._next_loop_state = self._loop_state
-        self._loop_artifacts: Dict[str, Snapshot] = {}
-        self._artifact_ids = map(str, itertools.count(1))
 
-    def lift_default_rounds(self) -> None:
-        """Lets the job run until it is stopped, unless the user has chosen its rounds."""
-        if self._has_default_rounds:
-            self.info = dataclasses.replace(self.info, rounds=ROUNDS_UNLIMITED)
 
     def init_model(self, file: tensor_file.File, rule: RoundRule) -> PushResult:
         data = bytes(file)
@@ -110,7 +100,6 @@ class LocalBackend:
         self._step = StepInfo(
             round_now, shard, self.info.num_shards, seed, round_now, digest, "", rows, b"", previous
         )
-        self._step = self._step._replace(loop_state=self._loop_state.data)
         return self._step
 
     def _next_shard(self, round: int) -> int:
@@ -139,13 +128,8 @@ class LocalBackend:
         self._models[-1] = b""  # frees the last model
         self._models.append(model)
         self._accepted = {}
-        self._loop_state = self._next_loop_state
-        self._loop_artifacts = {
-            artifact: self._loop_artifacts[artifact] for artifact in self._loop_state.artifacts
-        }
-        of_all = "" if self.info.rounds == ROUNDS_UNLIMITED else f"/{self.info.rounds}"
         shown = "".join(f" {name}={value:.4f}" for name, value in metrics.items())
-        print(f"round {len(self._models) - 1}{of_all}{shown}", flush=True)
+        print(f"round {len(self._models) - 1}/{self.info.rounds}{shown}", flush=True)
 
     def get_model(self, version: Optional[int], digest: bytes) -> Tuple[int, bytes]:
         newest = len(self._models) - 1
@@ -166,15 +150,10 @@ class LocalBackend:
         self._models = [b""] * version + [model]
 
     def get_state(self, artifact: str, shard: int) -> Snapshot:
-        """Only for the state of a loop. The trainer holds those of the shards."""
-        return self._loop_artifacts[artifact]
+        raise AssertionError("without a cluster, the trainer holds all states")
 
     def put_state(self, file: tensor_file.File, shard: int) -> str:
-        artifact = next(self._artifact_ids)
-        self._loop_artifacts[artifact] = (
-            file if isinstance(file, Snapshot) else Snapshot.copy_of(file)
-        )
-        return artifact
+        raise AssertionError("without a cluster, the trainer holds all states")
 
     def send_digest(
         self, round: int, shard: int, digest: bytes, state: str = "", sketch: bytes = b""
@@ -210,18 +189,13 @@ class LocalBackend:
         if (rows := gradient.rows) is not None:
             self._row_total = rows.total
             self._cursors[step.shard] = rows.first + rows.length
-        self._next_loop_state = gradient.loop_state or self._next_loop_state
         self._rejection = ""
         return PushResult(Outcome.ACCEPTED)
 
     def final_version(self) -> Optional[int]:
         return None
 
-    def final_loop_state(self) -> Optional[bytes]:
-        return self._loop_state.data if self.has_ended() else None
 
-    def has_trained(self) -> bool:
-        return len(self._models) > 1
 
     def stop(self) -> None:
         self._is_stopped = True

@@ -26,7 +26,6 @@ from .fingerprint import use_deterministic_kernels
 from .held_states import HeldStates
 from .island import Island
 from .local_backend import LocalBackend
-from .loop_states import LoopStates
 from .snapshot import Snapshot
 
 _log = logging.getLogger("raftgrid")
@@ -42,7 +41,6 @@ class Trainer:
         self.has_tolerance = "RAFTGRID_TOLERANCE" in os.environ
         self.island = Island(trains=backend.info.num_shards > 0)
         self.states = HeldStates(backend, stores=not self.is_local)
-        self.loop_states = LoopStates(backend)
         self.drain = Drain(self._save_for_next_trainer)
         self.fetch_s = 0.0
         """How long this process has waited for models."""

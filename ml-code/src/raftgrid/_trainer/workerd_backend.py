@@ -114,7 +114,6 @@ class WorkerdBackend:
         self._offered_round: Optional[int] = None
         """The round of the last gradient, if the worker holds it."""
         self._final_version: Optional[int] = None
-        self._final_loop_state: Optional[bytes] = None
         self._optimizer: Optional[ml_pb2.Optimizer] = None
         """That of the job, if it had one when this attempt began."""
         self._should_stop = False
@@ -190,7 +189,6 @@ class WorkerdBackend:
                 )
             if response.finished:
                 self._final_version = response.model_version if response.has_model else None
-                self._final_loop_state = response.loop_state
                 return None
             if self.should_stop():
                 return None
@@ -340,11 +338,6 @@ class WorkerdBackend:
                 total=rows.total,
                 first=rows.first,
                 count=rows.length,
-                counts_batches=rows.counts_batches,
-            )
-        if (loop := gradient.loop_state) is not None:
-            first["loop_state"] = ml_pb2.LoopState(
-                data=loop.data, artifacts=" ".join(loop.artifacts)
             )
         ack = self._send_gradient(file, first)
         # The answer may list steps that this process has already.
@@ -422,11 +415,7 @@ class WorkerdBackend:
     def final_version(self) -> Optional[int]:
         return self._final_version
 
-    def final_loop_state(self) -> Optional[bytes]:
-        return self._final_loop_state
 
-    def has_trained(self) -> bool:
-        return bool(self._ask_for_steps(0).rounds_committed)
 
     def stop(self) -> None:
         self._steps.clear()
@@ -567,7 +556,6 @@ def _step_info(step: ml_pb2.ShardStep) -> StepInfo:
         step.previous_round if step.previous_digest else None,
         tuple(map(_step_info, step.replay)),
         step.gradient_digest,
-        step.loop_state,
     )
 
 

@@ -27,7 +27,6 @@
 use raftgrid_proto::v1::Optimizer;
 
 use crate::element::Element;
-use crate::hyperparameters::TensorSettings;
 
 use super::elementwise::{Elementwise, Slot};
 use super::settings::{self, Moments, power};
@@ -64,11 +63,6 @@ impl Adam {
 }
 
 impl Elementwise<2> for Adam {
-    fn with_settings(self, settings: &TensorSettings) -> Self {
-        let TensorSettings { learning_rate, weight_decay, .. } = *settings;
-        Self { learning_rate, weight_decay, moments: Moments::from_settings(settings), ..self }
-    }
-
     fn slots(&self) -> [Slot; 2] {
         [
             Slot { prefix: FIRST_MOMENT_PREFIX, start: 0.0 },

@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 
 use crate::dtype::Dtype;
 use crate::element::{Element, for_blocks};
-use crate::hyperparameters::{Hyperparameters, TensorSettings};
 use crate::limits::BLOCK_ELEMENTS;
 use crate::mean::Mean;
 use crate::tensor_file::{Layout, TensorFile, TensorSpec, f64s};
@@ -32,8 +31,6 @@ pub(crate) struct Slot {
 
 /// An algorithm with `N` state tensors for each model tensor.
 pub(crate) trait Elementwise<const N: usize>: Copy {
-    /// Returns the algorithm with other settings, and the same slots.
-    fn with_settings(self, settings: &TensorSettings) -> Self;
     /// Returns the slots. No prefix may be the beginning of another.
     fn slots(&self) -> [Slot; N];
     /// Returns whether the state contains the number of completed steps of each tensor.
@@ -71,7 +68,7 @@ pub(crate) fn state_layout<const N: usize>(
 pub(crate) fn step<const N: usize>(
     algorithm: &impl Elementwise<N>,
     model: &TensorFile<'_>,
-    (combined, hyperparameters): (&Mean, &Hyperparameters),
+    combined: &Mean,
     state: Option<&TensorFile<'_>>,
 ) -> Result<StepOutput, OptimizerError> {
     let state_layout = state_layout(algorithm, model.layout())?;
@@ -99,7 +96,7 @@ pub(crate) fn step<const N: usize>(
             let slots = names.each_ref().map(|name| before.get(name.as_str()).copied());
             let slots_out =
                 names.map(|name| after.remove(&name).expect("the layout has every slot"));
-            let step = (!is_change).then(|| steps.next_of(tensor, spec, hyperparameters));
+            let step = (!is_change).then(|| steps.next_of(tensor, spec));
             match spec.dtype {
                 Dtype::F32 => step_tensor::<f32, N>(
                     algorithm, step, data, gradient, slots, parameters, slots_out,
@@ -129,14 +126,6 @@ fn places<'a>(layout: &Layout, data: &'a mut [u8]) -> BTreeMap<String, &'a mut [
     places
 }
 
-/// What distinguishes the step of one tensor.
-#[derive(Clone, Copy)]
-pub(crate) struct TensorStep<'a> {
-    /// From 1.
-    number: u64,
-    settings: Option<&'a TensorSettings>,
-}
-
 /// The completed steps of each tensor. As in PyTorch, a round without its gradient doesn't count.
 pub(crate) struct Steps {
     before: Vec<u64>,
@@ -157,16 +146,11 @@ impl Steps {
     }
 
     /// Counts one step, however often it is called for a tensor. `part` is the tensor or a piece of
-    /// it.
-    pub(crate) fn next_of<'a>(
-        &mut self,
-        tensor: usize,
-        part: &TensorSpec,
-        all: &'a Hyperparameters,
-    ) -> TensorStep<'a> {
+    /// it. Returns the number of the step, from 1.
+    pub(crate) fn next_of(&mut self, tensor: usize, part: &TensorSpec) -> u64 {
         // No window has a piece of an empty tensor.
         self.after[tensor] = self.before[tensor] + u64::from(part.elements() > 0);
-        TensorStep { number: self.before[tensor] + 1, settings: all.of_tensor(tensor) }
+        self.before[tensor] + 1
     }
 
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
@@ -178,7 +162,7 @@ impl Steps {
 /// subtracted, and the slots stay the same.
 pub(crate) fn step_tensor<E: Element, const N: usize>(
     algorithm: &impl Elementwise<N>,
-    step: Option<TensorStep<'_>>,
+    step: Option<u64>,
     data: &[u8],
     gradient: &[u8],
     slots: [Option<&[u8]>; N],
@@ -187,14 +171,9 @@ pub(crate) fn step_tensor<E: Element, const N: usize>(
 ) {
     let starts = algorithm.slots().map(|slot| E::from_f64(slot.start));
     match step {
-        Some(TensorStep { number, settings }) => {
-            let algorithm =
-                settings.map_or(*algorithm, |settings| algorithm.with_settings(settings));
+        Some(number) => {
             let rule = algorithm.rule::<E>(number);
-            let scale = E::from_f64(settings.map_or(1.0, |it| it.scale));
-            let scaled =
-                |parameter: E, gradient: E, slots: [E; N]| rule(parameter, scale * gradient, slots);
-            update_tensor(scaled, starts, data, gradient, slots, data_out, &mut slots_out);
+            update_tensor(rule, starts, data, gradient, slots, data_out, &mut slots_out);
         }
         None => {
             let subtract = |parameter: E, change: E, slots: [E; N]| (parameter - change, slots);

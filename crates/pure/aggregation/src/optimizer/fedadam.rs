@@ -18,7 +18,6 @@
 use raftgrid_proto::v1::Optimizer;
 
 use crate::element::Element;
-use crate::hyperparameters::TensorSettings;
 
 use super::elementwise::{Elementwise, Slot};
 use super::settings::{self, Moments};
@@ -48,10 +47,6 @@ impl FedAdam {
 }
 
 impl Elementwise<2> for FedAdam {
-    fn with_settings(self, settings: &TensorSettings) -> Self {
-        Self { learning_rate: settings.learning_rate, moments: Moments::from_settings(settings) }
-    }
-
     fn slots(&self) -> [Slot; 2] {
         [
             Slot { prefix: FIRST_MOMENT_PREFIX, start: 0.0 },

@@ -30,7 +30,6 @@ pub mod sgd;
 
 use raftgrid_proto::v1::Optimizer;
 
-use crate::hyperparameters::Hyperparameters;
 use crate::mean::Mean;
 use crate::tensor_file::{Layout, TensorFile};
 use elementwise::Elementwise;
@@ -160,7 +159,7 @@ impl ServerOptimizer {
     pub fn step(
         &self,
         model: &TensorFile<'_>,
-        combined: (&Mean, &Hyperparameters),
+        combined: &Mean,
         state: Option<&TensorFile<'_>>,
     ) -> Result<StepOutput, OptimizerError> {
         self.visit(Step { model, combined, state })
@@ -181,7 +180,7 @@ impl Visitor for StateLayout<'_> {
 
 struct Step<'a> {
     model: &'a TensorFile<'a>,
-    combined: (&'a Mean, &'a Hyperparameters),
+    combined: &'a Mean,
     state: Option<&'a TensorFile<'a>>,
 }
 

@@ -3,7 +3,6 @@
 use raftgrid_proto::v1::Optimizer;
 
 use super::OptimizerError;
-use crate::hyperparameters::TensorSettings;
 
 /// Returns `value` if it is allowed and also finite in f32, because the model may have F32 tensors.
 pub(crate) fn checked(
@@ -78,10 +77,6 @@ pub struct Moments {
 }
 
 impl Moments {
-    pub(crate) fn from_settings(settings: &TensorSettings) -> Self {
-        Self { beta1: settings.beta1, beta2: settings.beta2, epsilon: settings.epsilon }
-    }
-
     /// Validates β₁, β₂ and ε. A decay that rounds to 1 in f32 is refused, because that moment
     /// would never change.
     pub(crate) fn from_proto(message: &Optimizer) -> Result<Self, OptimizerError> {

@@ -20,7 +20,6 @@
 use raftgrid_proto::v1::Optimizer;
 
 use crate::element::Element;
-use crate::hyperparameters::TensorSettings;
 
 use super::elementwise::{Elementwise, Slot};
 use super::{OptimizerError, Visitor, settings};
@@ -66,12 +65,6 @@ impl Sgd {
         Self { learning_rate, momentum, nesterov, weight_decay: 0.0 }
     }
 
-    fn from_settings(settings: &TensorSettings) -> Self {
-        let TensorSettings { learning_rate, beta1: momentum, nesterov, weight_decay, .. } =
-            *settings;
-        Self { learning_rate, momentum, nesterov, weight_decay }
-    }
-
     /// See [`super::ServerOptimizer::visit`].
     pub(super) fn visit<V: Visitor>(&self, visit: V) -> V::Output {
         if self.momentum == 0.0 {
@@ -94,10 +87,6 @@ impl Sgd {
 struct Plain(Sgd);
 
 impl Elementwise<0> for Plain {
-    fn with_settings(self, settings: &TensorSettings) -> Self {
-        Self(Sgd::from_settings(settings))
-    }
-
     fn slots(&self) -> [Slot; 0] {
         []
     }
@@ -118,10 +107,6 @@ impl Elementwise<0> for Plain {
 struct WithVelocity(Sgd);
 
 impl Elementwise<1> for WithVelocity {
-    fn with_settings(self, settings: &TensorSettings) -> Self {
-        Self(Sgd::from_settings(settings))
-    }
-
     fn slots(&self) -> [Slot; 1] {
         [Slot { prefix: MOMENTUM_PREFIX, start: 0.0 }]
     }

@@ -4,7 +4,6 @@ use raftgrid_proto::v1::{PieceEncoding, Slice, SliceManifest};
 
 use super::pieces::{SliceError, check, empty_piece, parse};
 use super::slicing::Slicing;
-use crate::hyperparameters::Hyperparameters;
 use crate::placed::read_model;
 use crate::rule::RoundRule;
 use crate::source::{Sink, Source, SourceError};
@@ -26,32 +25,11 @@ pub struct UpdateFile<'a> {
     pub sink: &'a mut dyn Sink,
 }
 
-/// Returns the hyperparameters of an update, from the manifest of its first gradient. If they clip,
-/// it needs all slices for their norm. Otherwise it doesn't call `next`.
-pub fn hyperparameters_of(
-    slicing: &Slicing,
-    first: &SliceManifest,
-    next: NextSlice<'_>,
-) -> Result<Hyperparameters, TrainError> {
-    let given = Hyperparameters::from_bytes(slicing.model(), &first.hyperparameters)
-        .map_err(SourceError::new)?;
-    let mut index = 0;
-    update::hyperparameters(
-        given,
-        (0..slicing.count()).map(|index| slicing.window(index)),
-        |window| {
-            let slice = next(index, &|slice| check(&window.layout, slice).map(drop))?;
-            index += 1;
-            Ok(update::decode(&parse(&window.layout, &slice).map_err(SourceError::new)?))
-        },
-    )
-}
-
 /// Computes the next model and state. `slicing` must be that of `source`, the model. `state` is
 /// `None` before the first step. After an error, all outputs must be discarded.
 pub fn apply_slices(
     (source, state): (&dyn Source, Option<&dyn Source>),
-    (rule, hyperparameters): (&RoundRule, &Hyperparameters),
+    rule: &RoundRule,
     slicing: &Slicing,
     next: NextSlice<'_>,
     outputs: Outputs<'_>,
@@ -65,7 +43,7 @@ pub fn apply_slices(
     let agreements = update_file.as_ref().map(|file| agreements(slicing, file.manifests));
     let writer = update_file
         .zip(agreements.as_ref())
-        .map(|(file, all)| UpdateWriter::begin(layout, all, hyperparameters, bits, file.sink));
+        .map(|(file, all)| UpdateWriter::begin(layout, all, bits, file.sink));
     let mut writer = writer.transpose()?;
     let mut index = 0;
     let mut update_of = |window: &Window| {
@@ -96,7 +74,6 @@ pub fn apply_slices(
         source,
         model: &model,
         state,
-        hyperparameters,
         windows,
         update_of: &mut update_of,
         outputs,

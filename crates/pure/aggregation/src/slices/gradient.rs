@@ -34,7 +34,6 @@ impl SlicedGradient {
                 .map(|place| empty_piece(&place.encoding, place.is_change))
                 .collect(),
             norm: placed.check_data(slicing.model(), file, limits.norm_max)?,
-            hyperparameters: placed.hyperparameters(slicing.model(), file)?.to_bytes(),
             total_bytes: file.total_bytes(),
             ..SliceManifest::default()
         };

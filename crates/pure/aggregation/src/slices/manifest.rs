@@ -6,7 +6,6 @@ use raftgrid_proto::v1::SliceManifest;
 
 use super::pieces::SliceError;
 use super::slicing::Slicing;
-use crate::hyperparameters::Hyperparameters;
 use crate::validation::ValidationLimits;
 
 /// Has an entry for each tensor and each slice. Its size and its norm are within their limits.
@@ -26,15 +25,13 @@ impl CheckedManifest {
             checksums,
             norm,
             total_bytes,
-            hyperparameters,
             unknown_fields: _,
             cached_size: _,
         } = &manifest;
         let is_valid = tensors.len() == slicing.model().tensors().len()
             && checksums.len() == slicing.count()
             && (0.0..=limits.norm_max.unwrap_or(f64::INFINITY)).contains(norm)
-            && *total_bytes <= limits.bytes_max
-            && Hyperparameters::from_bytes(slicing.model(), hyperparameters).is_ok();
+            && *total_bytes <= limits.bytes_max;
         if is_valid { Ok(Self(manifest)) } else { Err(SliceError::Manifest) }
     }
 }

@@ -15,7 +15,7 @@ mod pieces;
 mod slicing;
 mod sum;
 
-pub use apply::{Check, NextSlice, UpdateFile, apply_slices, hyperparameters_of};
+pub use apply::{Check, NextSlice, UpdateFile, apply_slices};
 pub use client::{SliceCall, SliceCallback, SliceClient, fetch_request, requests_ahead};
 pub use gradient::SlicedGradient;
 pub use manifest::CheckedManifest;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use proptest::prelude::*;
 use raftgrid_aggregation::slices::{
     Check, SliceError, SlicedGradient, Slicing, SumError, UpdateFile, apply_slices, checksum,
-    hyperparameters_of, sum_slice,
+    sum_slice,
 };
 use raftgrid_aggregation::{
     Dtype, Layout, Outputs, RoundRule, Source, SourceError, ValidationLimits, apply_update,
@@ -97,11 +97,9 @@ proptest! {
             let before = (&before.0 as &dyn Source, before.1.as_ref().map(|it| it as &dyn Source));
             let outputs = Outputs { model: &mut sliced.0, state: &mut sliced.1 };
             let file = UpdateFile { manifests: &manifests, sink: &mut update };
-            let hyperparameters =
-                hyperparameters_of(&round.slicing, &manifests[0], next).expect("they are valid");
             apply_slices(
                 before,
-                (&rule, &hyperparameters),
+                &rule,
                 &round.slicing,
                 next,
                 outputs,

@@ -82,8 +82,7 @@ pub(crate) fn tensor_file(layout: &Layout, random: &mut Random) -> Vec<u8> {
 }
 
 /// Returns a contribution with a random encoding for each F32 tensor and a random order of tensors.
-/// Tensor `t0` always has a change instead of a gradient, and the others sometimes. Half of the
-/// contributions have hyperparameters.
+/// Tensor `t0` always has a change instead of a gradient, and the others sometimes.
 pub(crate) fn contribution(layout: &Layout, random: &mut Random) -> Vec<u8> {
     let mut tensors: Vec<Tensor> = Vec::new();
     for spec in layout.tensors() {
@@ -138,19 +137,10 @@ pub(crate) fn contribution(layout: &Layout, random: &mut Random) -> Vec<u8> {
             }
         }
     }
-    if random.below(2) == 0 {
-        tensors.push(hyperparameters(layout, random));
-    }
     for at in (1..tensors.len()).rev() {
         tensors.swap(at, random.below(at + 1));
     }
     write_file(&tensors)
-}
-
-fn hyperparameters(layout: &Layout, random: &mut Random) -> Tensor {
-    let mut row = |_| [random.value().abs(), 0.1, 0.5, 0.9, 1e-3, 1.0, random.below(2) as f64, 1.0];
-    let data = (0..layout.tensors().len()).flat_map(&mut row).flat_map(f64::to_le_bytes).collect();
-    ("raftgrid/hyperparameters".to_owned(), "F64", vec![layout.tensors().len(), 8], data)
 }
 
 pub(crate) fn optimizer(algorithm: &str, random: &mut Random) -> Optimizer {

@@ -46,11 +46,7 @@ pub(super) fn audit(
     if job.row_total == 0 {
         return Ok(None);
     }
-    let mut audit = RowAudit {
-        total: job.row_total,
-        counts_batches: job.counts_batches,
-        ..RowAudit::default()
-    };
+    let mut audit = RowAudit { total: job.row_total, ..RowAudit::default() };
     audit.set_epochs(epochs(job).into());
     audit.set_fault(first_fault(rows, job, first_round)?.unwrap_or_default());
     Ok(Some(audit))

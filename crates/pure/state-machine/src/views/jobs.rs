@@ -234,14 +234,13 @@ pub fn previous_contribution(
         return Ok(idle.clone());
     }
     let mut row = ContributionRow::default();
-    if let Some(mut origin) = read::origin(rows, job)? {
+    if let Some(origin) = read::origin(rows, job)? {
         let description = row.mut_description();
         description.shard_state_artifact = origin
             .shards
             .get(shard as usize)
             .map(|it| it.state_artifact.clone())
             .unwrap_or_default();
-        description.loop_state = origin.loop_state.take().filter(|_| shard == 0).into();
     }
     Ok(row)
 }

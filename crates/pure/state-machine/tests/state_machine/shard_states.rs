@@ -119,36 +119,3 @@ fn the_audit_counts_a_replay_that_differs() {
     );
     assert_eq!(world.audit(JOB).mismatches, 2);
 }
-
-#[test]
-fn the_artifacts_of_a_loop_stay_as_long_as_a_model_needs_them() {
-    let mut training = Training::new();
-    let old = training.store("old");
-    let constant = training.store("constant");
-    let new = training.store("new");
-    for round in 0..8 {
-        let world = &mut training.world;
-        let text = format!("g{round}");
-        let artifact = world.begin(JOB, "gradient", &text);
-        let kind = gradient(JOB, round, 0, &trainer(JOB, 0), training.epoch, artifact, &text);
-        let Kind::commit_gradient(mut commit) = kind else { unreachable!() };
-        let named = [constant, if round < 2 { old } else { new }];
-        commit.mut_description().mut_loop_state().artifacts =
-            named.map(|id| id.to_string()).join(" ");
-        world.ok(Kind::commit_gradient(commit));
-        // Only a few of such large models are kept.
-        let mut model = world.next_model(JOB, round);
-        let Kind::begin_artifact(mut large) =
-            begin(JOB, "model", "", &format!("{JOB} m{}", round + 1))
-        else {
-            unreachable!()
-        };
-        large.total_bytes = 1 << 33;
-        model.model_artifact = world.ok(Kind::begin_artifact(large)).number;
-        world.ok(Kind::commit_model(model));
-        let has_model_2 =
-            views::find_artifact(&world.rows, &format!("{JOB}/model@2")).expect("memory").is_some();
-        assert_eq!(training.is_kept(old), round < 2 || has_model_2, "round {round}");
-    }
-    assert_eq!([old, constant, new].map(|state| training.is_kept(state)), [false, true, true]);
-}

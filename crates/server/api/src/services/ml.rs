@@ -1,8 +1,7 @@
 //! MLWorkerService: sends models, receives gradients and assigns shards.
 
 use raftgrid_proto::limits::{
-    LOOP_STATE_BYTES_MAX, METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX, SKETCH_BYTES_MAX,
-    SLICE_PORT_BYTES_MAX,
+    METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX, SKETCH_BYTES_MAX, SLICE_PORT_BYTES_MAX,
 };
 use std::sync::Arc;
 
@@ -121,11 +120,6 @@ impl UploadChunk for GradientChunk {
                 .take()
                 .map(|span| RowSpan { unknown_fields: Default::default(), ..span })
                 .into(),
-            loop_state: self
-                .loop_state
-                .take()
-                .map(|it| LoopState { unknown_fields: Default::default(), ..it })
-                .into(),
             replayed_rounds: self.replayed_rounds,
             compute_ms: self.compute_ms,
             sketch: self.take_sketch(),
@@ -180,12 +174,6 @@ fn check_gradient_head(chunk: &GradientChunk) -> Answer<()> {
         PLATFORM_FINGERPRINT_BYTES_MAX,
     )?;
     validate::size("holder", chunk.get_holder().compute_size() as usize, SLICE_PORT_BYTES_MAX)?;
-    validate::size("loop_state.data", chunk.get_loop_state().data.len(), LOOP_STATE_BYTES_MAX)?;
-    validate::size(
-        "loop_state",
-        chunk.get_loop_state().compute_size() as usize,
-        2 * LOOP_STATE_BYTES_MAX,
-    )?;
     validate::size("sketch", chunk.get_sketch().len(), SKETCH_BYTES_MAX)?;
     Ok(())
 }

@@ -417,11 +417,9 @@ impl RoundAggregator {
         let mut sum =
             SlicedSum::begin(&self.artifacts, self.workers.as_ref(), round, slicing.clone())?;
         let manifests = sum.manifests();
-        let hyperparameters = sum.find_hyperparameters().map_err(failed)?;
         let update_file = update_file.map(|sink| UpdateFile { manifests: &manifests, sink });
         let next = &mut |index, check: Check<'_>| sum.next(index, check).map_err(SourceError::new);
-        apply_slices(before, (&rule, &hyperparameters), &slicing, next, outputs, update_file)
-            .map_err(failed)?;
+        apply_slices(before, &rule, &slicing, next, outputs, update_file).map_err(failed)?;
         Ok(sum)
     }
 

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, bounded, never};
+use raftgrid_aggregation::ValidationLimits;
 use raftgrid_aggregation::slices::{
     Check, CheckedManifest, SliceCall, SliceClient, SliceError, SlicedGradient, Slicing, SumError,
-    checksum, fetch_request, hyperparameters_of, requests_ahead, sum_slice,
+    checksum, fetch_request, requests_ahead, sum_slice,
 };
-use raftgrid_aggregation::{Hyperparameters, SourceError, TrainError, ValidationLimits};
 use raftgrid_base::SplitMix64;
 use raftgrid_os::clock::receive;
 use raftgrid_proto::limits::SLICE_MESSAGE_BYTES_MAX;
@@ -80,7 +80,6 @@ pub(super) struct SlicedSum<'a> {
     finished: Vec<(Option<usize>, u32)>,
     /// For each position in the ledger: how many finished slices its worker knows of.
     announced: Vec<usize>,
-    hyperparameters: Hyperparameters,
 }
 
 impl<'a> SlicedSum<'a> {
@@ -102,7 +101,6 @@ impl<'a> SlicedSum<'a> {
             started: VecDeque::new(),
             finished: Vec::new(),
             announced: vec![0; round.ledger.len()],
-            hyperparameters: Hyperparameters::default(),
         };
         for (at, answer) in
             sum.ask_holders(|at| manifest_request(&round.ledger[at].digest)).into_iter().enumerate()
@@ -119,18 +117,6 @@ impl<'a> SlicedSum<'a> {
 
     pub(super) fn manifests(&self) -> Vec<SliceManifest> {
         self.manifests.iter().map(|checked| SliceManifest::clone(checked)).collect()
-    }
-
-    /// Returns those of the update. If they clip, it sums all slices once for their norm. Blocks.
-    pub(super) fn find_hyperparameters(&mut self) -> Result<Hyperparameters, TrainError> {
-        let slicing = self.slicing.clone();
-        let first =
-            self.manifests.first().map(|checked| SliceManifest::clone(checked)).unwrap_or_default();
-        let next = &mut |index, check: Check<'_>| self.next(index, check).map_err(SourceError::new);
-        self.hyperparameters = hyperparameters_of(&slicing, &first, next)?;
-        self.finished.clear();
-        self.announced.fill(0);
-        Ok(self.hyperparameters.clone())
     }
 
     fn held_manifest(&self, at: usize, answer: Answer) -> Result<CheckedManifest, CallError> {
@@ -220,7 +206,6 @@ impl<'a> SlicedSum<'a> {
                 .collect(),
             checksums: self.finished.iter().map(|(_, checksum)| *checksum).collect(),
             total_bytes,
-            hyperparameters: self.hyperparameters.to_bytes(),
             ..UpdateSlices::default()
         })
     }

@@ -24,9 +24,6 @@ pub(crate) fn next_steps(
     response.set_has_model(job.has_model);
     response.set_finished(!job.phase.has_work_left());
     response.set_steps(steps_of(rows, task, row, epoch)?.into());
-    if response.finished {
-        response.set_loop_state(loop_state(rows, row, job.rounds_committed)?);
-    }
     if let Some(step) = response.steps.first() {
         response.set_model(inline_model(rows, row, step.round)?);
     }
@@ -134,13 +131,7 @@ fn step_without_state(
         num_shards: train.shards,
         seed: raftgrid_aggregation::seed::shard_seed(train.seed, round.round, shard),
         model_digest: round.input_model_digest.clone(),
-        loop_state: loop_state(rows, job, round.round)?,
         rows: Some(views::row_cursor(rows, job, round.round, shard)?).into(),
         ..ShardStep::default()
     })
-}
-
-/// Returns the state of the script's loop before a round.
-fn loop_state(rows: &dyn Rows, job: &JobRow, round: u64) -> Result<Vec<u8>, RowsError> {
-    Ok(views::previous_contribution(rows, job, round, 0)?.take_description().take_loop_state().data)
 }

@@ -11,8 +11,7 @@ pub(crate) fn text(rows: &RowAudit, has_ended: bool) -> String {
     if !rows.fault.is_empty() {
         return format!("NOT each used once: {}", rows.fault);
     }
-    let unit = if rows.counts_batches { "batches of the sampler" } else { "rows" };
-    let suffix = if has_ended { format!("{unit} used") } else { "so far".to_owned() };
+    let suffix = if has_ended { "rows used" } else { "so far" };
     let describe = |range: &EpochRows| {
         let first = range.first;
         let last = range.last;
@@ -20,7 +19,7 @@ pub(crate) fn text(rows: &RowAudit, has_ended: bool) -> String {
         let name =
             if first == last { format!("epoch {first}") } else { format!("epochs {first}-{last}") };
         if used == rows.total {
-            format!("{name}: each of {used} {unit} used once")
+            format!("{name}: each of {used} rows used once")
         } else {
             format!("{name}: {used} of {} {suffix}", rows.total)
         }
@@ -37,7 +36,6 @@ pub(crate) fn json(rows: &RowAudit) -> Value {
         |range: &EpochRows| json!({ "first": range.first, "last": range.last, "used": range.used });
     json!({
         "total": rows.total,
-        "unit": if rows.counts_batches { "batches" } else { "rows" },
         "epochs": rows.epochs.iter().map(range).collect::<Vec<Value>>(),
         "verified": rows.fault.is_empty(),
         "fault": rows.fault,

@@ -17,8 +17,8 @@ use raftgrid_proto::v1::{
 use super::rounds::{record_fingerprint, train_job};
 use super::trainers::trainer_of;
 use super::{
-    archive, assignment_holder, assignments, disputes, kept_rounds, loop_states, offers,
-    quarantine, rounds, row_cursors, shard_states, sketches,
+    archive, assignment_holder, assignments, disputes, kept_rounds, offers, quarantine, rounds,
+    row_cursors, shard_states, sketches,
 };
 use crate::commands::artifacts::{inline_artifacts, uploads};
 use crate::commands::jobs::job_end::end_job;
@@ -170,7 +170,6 @@ fn check(command: &CommitGradient) -> Result<(), Fault> {
         return Err(invalid("replayed_rounds", format!("must be at most {REPLAYED_ROUNDS_MAX}")));
     }
     check_bytes("sketch", description.sketch.len(), SKETCH_BYTES_MAX)?;
-    loop_states::check(command)?;
     check_bytes("shard_state_artifact", description.shard_state_artifact.len(), ID_BYTES_MAX)
 }
 
@@ -318,10 +317,7 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
     if is_other_platform(&ledger.job_row, &description.platform_fingerprint) {
         return refuse_platform(machine, command, ledger);
     }
-    for state in loop_states::artifacts(description).chain([description.get_shard_state_artifact()])
-    {
-        shard_states::keep(machine, &ledger.job_row, state)?;
-    }
+    shard_states::keep(machine, &ledger.job_row, &description.shard_state_artifact)?;
     let artifact = match begun {
         Some(begun) => uploads::commit_by_receipts(machine, begun, command.get_receipts())?,
         None if is_offer => ArtifactRow::default(),

@@ -1,5 +1,5 @@
 //! The rounds from which a job can begin (decision 0073). Each has a model, the states of the
-//! optimizer, the shards and the loop, and the position in the data.
+//! optimizer and the shards, and the position in the data.
 //!
 //! Each commit adds one. A large state of a shard is stored later or never, so a round may be
 //! incomplete for a while. The older the rounds, the fewer of them are kept.
@@ -38,7 +38,6 @@ pub(super) fn add(
         optimizer: job.optimizer.clone(),
         ledger_hash: job.ledger_hash.clone(),
         row_total: job_row.row_total,
-        counts_batches: job_row.counts_batches,
         row_cursors: job_row.row_cursors.clone(),
         comparisons: Some(views::comparisons(&machine.rows, job_row)?).into(),
         ..KeptRoundRow::default()
@@ -61,9 +60,6 @@ pub(super) fn add(
             after_round: last.round,
             ..KeptShard::default()
         });
-        if shard == 0 {
-            row.loop_state = last.get_description().loop_state.clone();
-        }
     }
     put(machine, job_row, &row);
     Ok(())
@@ -145,8 +141,7 @@ pub(crate) fn is_complete(row: &KeptRoundRow) -> bool {
 
 fn artifacts(row: &KeptRoundRow) -> impl Iterator<Item = u64> {
     let states = row.shards.iter().map(|shard| shard.state_artifact.as_str());
-    let states =
-        states.chain(row.get_loop_state().artifacts.split_whitespace()).filter_map(parse_number);
+    let states = states.filter_map(parse_number);
     [row.model_artifact, row.optimizer_state_artifact].into_iter().chain(states)
 }
 

@@ -11,7 +11,6 @@ pub(crate) mod history;
 pub(crate) mod hyperparameters;
 pub(crate) mod init_role;
 pub(crate) mod kept_rounds;
-mod loop_states;
 pub(crate) mod models;
 pub(crate) mod offers;
 pub(crate) mod origins;

@@ -169,7 +169,6 @@ pub(crate) fn begin_training(
     row.retained_from_round = origin.round;
     row.models_from_round = origin.round;
     row.row_total = origin.row_total;
-    row.counts_batches = origin.counts_batches;
     row.row_cursors = origin.row_cursors.clone();
     row.pruned_rows = origin.row_cursors.clone();
     if raftgrid_base::mutant::on("origin_without_cursors") {

@@ -6,7 +6,7 @@
 
 use raftgrid_proto::v1::{ArtifactState, ContributionRow, JobRow};
 
-use super::{loop_states, row_cursors, shard_states};
+use super::{row_cursors, shard_states};
 use crate::commands::artifacts::artifact_deletion::{self, SHARD_STATE_KIND};
 use crate::error::Fault;
 use crate::keys;
@@ -81,14 +81,11 @@ fn needed_models(machine: &Machine<'_>, job_row: &JobRow) -> Result<u64, Fault> 
     Ok(MODELS_KEPT_MIN.max(retained_rounds(job_row) + 1).max(models_of_replays(machine, job_row)?))
 }
 
-/// Deletes the oldest model, and the state of the loop that belongs to it.
+/// Deletes the oldest model.
 fn release_model(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<(), Fault> {
     let version = job_row.models_from_round;
     if let Some(row) = read::round(&machine.rows, job_row.sequence, version)? {
         delete_artifact(machine, job_row, row.model_artifact)?;
-    }
-    if let Some(before) = version.checked_sub(1) {
-        release_loop_state(machine, job_row, before)?;
     }
     job_row.models_from_round += 1;
     Ok(())
@@ -158,20 +155,6 @@ fn release_states(
     delete_states(machine, job_row, &shard_states::only_of(contribution, next))
 }
 
-/// Deletes the artifacts of the loop's state after a round, unless the next state has them too.
-fn release_loop_state(
-    machine: &mut Machine<'_>,
-    job_row: &JobRow,
-    round: u64,
-) -> Result<(), Fault> {
-    let row = read::contribution(&machine.rows, job_row.sequence, round, 0)?.unwrap_or_default();
-    if row.get_description().get_loop_state().artifacts.is_empty() {
-        return Ok(());
-    }
-    let Some(next) = next_contribution(machine, job_row, &row)? else { return Ok(()) };
-    delete_states(machine, job_row, &loop_states::only_of(&row, &next))
-}
-
 /// Only artifacts of the right kind are deleted, because the names come from a trainer.
 fn delete_states(
     machine: &mut Machine<'_>,
@@ -214,7 +197,6 @@ fn delete_artifact(
 /// verified with it.
 fn prune(machine: &mut Machine<'_>, job_row: &mut JobRow, round: u64) -> Result<(), Fault> {
     let sequence = job_row.sequence;
-    release_loop_state(machine, job_row, round)?;
     for contribution in read::contributions(&machine.rows, sequence, round)? {
         prune_state(machine, job_row, &contribution)?;
         row_cursors::count_pruned(job_row, &contribution);
@@ -257,8 +239,7 @@ fn prune_state(
         return release_states(machine, job_row, contribution, &next);
     }
     let newest = shard_states::only_of(contribution, &ContributionRow::default()).pop();
-    let loop_state = &contribution.get_description().loop_state;
-    if newest.is_none() && loop_state.is_none() {
+    if newest.is_none() {
         return Ok(());
     }
     let mut idle = ContributionRow {
@@ -268,7 +249,6 @@ fn prune_state(
         ..ContributionRow::default()
     };
     idle.mut_description().shard_state_artifact = newest.unwrap_or_default().to_owned();
-    idle.mut_description().loop_state.clone_from(loop_state);
     release_states(machine, job_row, contribution, &idle)?;
     job_row.idle_shards.push(idle);
     Ok(())

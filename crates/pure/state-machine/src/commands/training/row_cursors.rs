@@ -52,7 +52,6 @@ pub(crate) fn check(job_row: &JobRow, command: &CommitGradient) -> Result<Option
 pub(crate) fn advance(job_row: &mut JobRow, contribution: &ContributionRow) {
     if let Some(span) = contribution.get_description().rows.as_ref() {
         job_row.row_total = span.total;
-        job_row.counts_batches = span.counts_batches;
         add(&mut job_row.row_cursors, contribution.shard, span.count);
     }
 }

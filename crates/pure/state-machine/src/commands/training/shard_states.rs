@@ -7,7 +7,7 @@
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::{ContributionRow, GradientDescription, JobRow};
 
-use super::{kept_rounds, loop_states};
+use super::kept_rounds;
 use crate::commands::access::groups;
 use crate::commands::artifacts::artifact_deletion::SHARD_STATE_KIND;
 use crate::commands::lookup;
@@ -63,8 +63,7 @@ pub(super) fn let_expire(
     row: &ContributionRow,
 ) -> Result<(), Fault> {
     let previous = views::previous_contribution(&machine.rows, job_row, row.round, row.shard)?;
-    let states = only_of(row, &previous).into_iter().chain(loop_states::only_of(row, &previous));
-    for artifact_id in states.filter_map(parse_number) {
+    for artifact_id in only_of(row, &previous).into_iter().filter_map(parse_number) {
         if let Some(mut state) = read::artifact(&machine.rows, artifact_id)? {
             state.expires_ms = machine.now_ms();
             ArtifactTable::put(machine, &state)?;
