@@ -1,5 +1,6 @@
 """Converts messages back to the settings from which they were made."""
 
+from raftgrid.optimizer import Average
 from raftgrid._aggregation.round_rule import RoundRule
 from raftgrid.combine import Combine
 from raftgrid.optimizer import SGD, Adam, AdamW, DiLoCo, FedAdam, FedAvg, FedAvgM
@@ -12,6 +13,7 @@ def optimizer_of(m):
         "sgd": lambda: SGD(m.learning_rate, m.momentum, m.nesterov, m.weight_decay),
         "adam": lambda: Adam(*moments, m.weight_decay),
         "adamw": lambda: AdamW(*moments, m.weight_decay),
+        "average": lambda: Average(),
         "fedavg": lambda: FedAvg(),
         "fedavgm": lambda: FedAvgM(m.learning_rate, m.momentum),
         "fedadam": lambda: FedAdam(*moments),

@@ -180,6 +180,19 @@ class AdamW:
 
 
 @dataclass(frozen=True)
+class Average:
+    """The mean of the shards' models: `p = g`. It is the default of `Run`. Trainers send their
+    weights, and no changes. So unlike `FedAvg`, it changes no bit of a single shard's model.
+
+    Source: Stich, "Local SGD Converges Fast and Communicates Little", 2019, arXiv:1805.09767.
+    """
+
+    def to_proto(self) -> ml_pb2.Optimizer:
+        """Returns the setting of the job."""
+        return ml_pb2.Optimizer(algorithm="average", learning_rate=1.0)
+
+
+@dataclass(frozen=True)
 class FedAvg:
     """Federated averaging: `p = p - g`. So the next model is the weighted mean of the models after
     the local steps.
@@ -265,7 +278,7 @@ class DiLoCo:
     The defaults gave lower losses than the paper's in all our runs, which are short and small
     (docs/reference/benchmarks.md). The paper pretrains large models with lr=0.7 and momentum=0.9.
 
-    To wrap a PyTorch loop, use `raftgrid.DiLoCo(model, optimizer, every=...)`.
+    A PyTorch loop takes it as `raftgrid.Run(model, optimizer, outer=raftgrid.DiLoCo())`.
 
     Source: Douillard et al., "DiLoCo: Distributed Low-Communication Training of Language Models",
     2023, arXiv:2311.08105.
@@ -288,4 +301,4 @@ class DiLoCo:
         )
 
 
-Optimizer = Union[SGD, Adam, AdamW, FedAvg, FedAvgM, FedAdam, DiLoCo]
+Optimizer = Union[SGD, Adam, AdamW, Average, FedAvg, FedAvgM, FedAdam, DiLoCo]

@@ -73,9 +73,9 @@ def test_the_mean_equals_a_loop_over_shards(optimizer, step):
     for name, array in expected.items():
         narrow = f32 if array.dtype == np.float32 else float
         for index, found in enumerate(array.ravel().tolist()):
-            total = 0.0
+            total = -0.0
             for weight, grads in contributions:
-                total = narrow(total + narrow(weight * float(grads[name].ravel()[index])))
+                total += weight * float(grads[name].ravel()[index])
             assert struct.pack("<d", narrow(total / weight_sum)) == struct.pack("<d", found), (
                 name,
                 index,
@@ -95,14 +95,6 @@ def test_golden_files_are_canonical():
         assert tensor_file.to_bytes(tensor_file.from_bytes(data)) == data
 
 
-def test_the_order_of_the_shards_changes_the_mean():
-    step = GOLDEN["cases"][0]["rounds"][0]
-    contributions = [
-        (from_bits(c["weight"]), tensor_file.from_bytes(bytes.fromhex(c["file"])))
-        for c in step["contributions"]
-    ]
-    backwards = weighted_mean.weighted_mean(reversed(contributions))
-    assert tensor_file.to_bytes(backwards).hex() != step["mean"]
 
 
 def test_metrics_and_seeds():
@@ -118,3 +110,16 @@ def test_metrics_and_seeds():
         seed = shard_seed(int(line["job_seed"]), int(line["round"]), line["shard"])
         assert str(seed) == line["seed"] and 0 <= seed < 2**63
     assert GOLDEN["algorithm_id"] == weighted_mean.ALGORITHM_ID
+
+
+def test_the_order_of_the_shards_changes_the_mean():
+    contributions = [(1.0, {"w": np.float32([value])}) for value in (1e30, -1e30, 3)]
+    assert weighted_mean.weighted_mean(contributions)["w"] == 1
+    assert weighted_mean.weighted_mean(reversed(contributions))["w"] == 0
+
+
+def test_the_mean_of_equal_models_has_their_bits():
+    weights = np.random.default_rng(0).standard_normal(10_000, np.float32)
+    weights[0] = -0.0
+    mean = weighted_mean.weighted_mean((updates, {"w": weights}) for updates in (50, 49, 7))
+    assert mean["w"].tobytes() == weights.tobytes()

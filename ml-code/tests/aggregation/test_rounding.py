@@ -129,7 +129,7 @@ def test_only_float64_and_changes_of_all_shards_are_not_quantized():
         assert np.array_equal(exact[name], rounded[name]) == is_exact, name
 
 
-@pytest.mark.parametrize("weight, why", [(1.0, "too large for 4 bits"), (100.0, "not finite")])
+@pytest.mark.parametrize("weight, why", [(1.0, "too large for 4 bits"), (1e300, "not finite")])
 def test_an_update_without_a_valid_scale_fails_the_round(weight, why):
     file = tensor_file.to_bytes({"w": np.array([1.0, 2e37], np.float32)})
     with pytest.raises(

@@ -10,6 +10,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from raftgrid.optimizer import Average
 from raftgrid._aggregation import round_rule, weighted_mean
 from raftgrid._aggregation.combinations import combine
 from raftgrid._aggregation.optimizer_step import server_step
@@ -39,6 +40,7 @@ def optimizer_of(message):
         "sgd": lambda: SGD(n["learning_rate"], n["momentum"], n["nesterov"], n["weight_decay"]),
         "adam": lambda: Adam(*moments, n["weight_decay"]),
         "adamw": lambda: AdamW(*moments, n["weight_decay"]),
+        "average": lambda: Average(),
         "fedavg": lambda: FedAvg(),
         "fedavgm": lambda: FedAvgM(n["learning_rate"], n["momentum"]),
         "fedadam": lambda: FedAdam(*moments),

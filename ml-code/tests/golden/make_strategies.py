@@ -20,7 +20,7 @@ from raftgrid._aggregation import round_rule
 from raftgrid._aggregation.combinations import combine, l2_norm
 from raftgrid._tensors import gradient_encoding, tensor_file
 from raftgrid.combine import Combine
-from raftgrid.optimizer import SGD, Adam, AdamW, DiLoCo, FedAdam, FedAvg, FedAvgM
+from raftgrid.optimizer import SGD, Adam, AdamW, Average, DiLoCo, FedAdam, FedAvg, FedAvgM
 from raftgrid.schedule import Constant, Cosine, Linear, StepDecay
 
 F32 = np.float32
@@ -103,6 +103,7 @@ def optimizer_cases() -> list:
         optimizer_case("adam, tiny gradients", Adam(1e-3), 2, 13, scale=1e-21),
         optimizer_case("adamw", AdamW(0.02, weight_decay=0.05), 3, 14),
         optimizer_case("adamw without decay", AdamW(0.02, weight_decay=0.0), 2, 15),
+        optimizer_case("average", Average(), 2, 16),
         optimizer_case("fedavg", FedAvg(), 2, 16),
         optimizer_case("fedavgm", FedAvgM(0.8, 0.7), 3, 17),
         optimizer_case("fedadam", FedAdam(0.05), 3, 18),

@@ -78,4 +78,4 @@ pub use validation::{
 /// bit of a result. Other algorithms, strategies and schedules are identified by their names and
 /// settings, which are hashed separately. Equal to `raftgrid_state_machine::ALGORITHM_ID`, which is
 /// part of every inputs hash; a test compares the two.
-pub const ALGORITHM_ID: &str = "raftgrid/weighted-mean-f32-shard-order/2";
+pub const ALGORITHM_ID: &str = "raftgrid/weighted-mean-f64-shard-order/3";

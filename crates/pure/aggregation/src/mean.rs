@@ -3,15 +3,14 @@
 //! For each element i, over the sealed shards in increasing order:
 //!
 //! ```text
-//! sum := +0
-//! for each shard s:  sum := round_A(sum + round_A(round_64(w_s · g_s[i])))
-//! W   := (((0 + w_0) + w_1) + …)                     in f64
-//! mean[i] := round_T(round_64(sum / W))
+//! sum := −0
+//! for each shard s:  sum := sum + w_s · g_s[i]
+//! W   := (((0 + w_0) + w_1) + …)
+//! mean[i] := round_T(sum / W)
 //! ```
 //!
-//! `T` is the tensor's dtype, and so is `A`. For F32, the product of weight and element is computed
-//! in f64 and rounded to f32, the addition is an f32 addition, and the quotient is computed in f64
-//! and rounded to f32. There is no fused multiply-add.
+//! `T` is the tensor's dtype. Each operation is computed and rounded in f64, and there is no fused
+//! multiply-add. So the mean of equal f32 values is that value, also for −0.
 //!
 //! An [`Accumulator`] knows the sealed shards and accepts only the next one, so the order of
 //! arrival cannot affect the result. It needs memory for one accumulator element for each element
@@ -21,9 +20,9 @@ use std::ops::Range;
 
 use crate::contribution::Contribution;
 use crate::dtype::Dtype;
-use crate::element::{self, Element, for_blocks};
+use crate::element::{Element, for_blocks};
 use crate::limits::BLOCK_ELEMENTS;
-use crate::tensor_file::{Layout, TensorFile, TensorSpec, slices_of};
+use crate::tensor_file::{Layout, TensorFile, slices_of};
 use crate::validation::{ValidationError, check_layout, effective_weight};
 
 /// Why a contribution was not added. The accumulator is unchanged.
@@ -64,18 +63,12 @@ pub enum MeanError {
     WeightSum(f64),
 }
 
-#[derive(Debug)]
-enum Sum {
-    F32(Vec<f32>),
-    F64(Vec<f64>),
-}
-
 /// The part of one tensor that belongs to the accumulator's range.
 #[derive(Debug)]
 struct Slice {
     tensor: usize,
     elements: Range<usize>,
-    sum: Sum,
+    sum: Vec<f64>,
 }
 
 /// The mean of a range of elements.
@@ -120,7 +113,7 @@ impl Accumulator {
         check_range(&range, model)?;
         let slices = slices_of(range, model)
             .map(|(tensor, elements)| {
-                let sum = zeros(&model.tensors()[tensor], elements.len());
+                let sum = vec![-0.0; elements.len()];
                 Slice { tensor, elements, sum }
             })
             .collect();
@@ -223,13 +216,6 @@ pub(crate) fn add_changes(changes: &mut [bool], contribution: &Contribution<'_>)
     changes.iter_mut().zip(contribution.changes()).for_each(|(all, is_change)| *all &= is_change);
 }
 
-fn zeros(spec: &TensorSpec, elements: usize) -> Sum {
-    match spec.dtype {
-        Dtype::F32 => Sum::F32(element::zeros(elements)),
-        Dtype::F64 => Sum::F64(element::zeros(elements)),
-    }
-}
-
 /// Checks that the sealed list is non-empty and strictly increasing.
 pub(crate) fn check_shards(shards: &[u32]) -> Result<(), MeanError> {
     if shards.is_empty() || shards.windows(2).any(|pair| pair[0] >= pair[1]) {
@@ -255,48 +241,34 @@ fn add_slice(slice: &mut Slice, dtype: Dtype, contribution: &Contribution<'_>, w
     let mut wide = [0.0_f64; BLOCK_ELEMENTS];
     for_blocks(count, |block| {
         let elements = first + block.start..first + block.end;
-        match (&mut slice.sum, dtype) {
-            (Sum::F32(sum), Dtype::F32) => {
-                let values = &mut narrow[..block.len()];
-                contribution.read_f32(tensor, elements, values);
-                for (sum, value) in sum[block].iter_mut().zip(values) {
-                    *sum += (weight * f64::from(*value)) as f32;
-                }
-            }
-            (Sum::F64(sum), Dtype::F32) => {
+        let sum = &mut slice.sum;
+        match dtype {
+            Dtype::F32 => {
                 let values = &mut narrow[..block.len()];
                 contribution.read_f32(tensor, elements, values);
                 for (sum, value) in sum[block].iter_mut().zip(values) {
                     *sum += weight * f64::from(*value);
                 }
             }
-            (Sum::F64(sum), Dtype::F64) => {
+            Dtype::F64 => {
                 let values = &mut wide[..block.len()];
                 contribution.read_f64(tensor, elements, values);
                 for (sum, value) in sum[block].iter_mut().zip(values) {
                     *sum += weight * *value;
                 }
             }
-            (Sum::F32(_), Dtype::F64) => unreachable!("an F64 tensor is summed in f64"),
         }
     });
 }
 
-fn divide_slice(sum: &Sum, dtype: Dtype, weight_sum: f64, data: &mut Vec<u8>) {
-    match (sum, dtype) {
-        (Sum::F32(sum), Dtype::F32) => divide(sum, weight_sum, data, |quotient| quotient as f32),
-        (Sum::F64(sum), Dtype::F32) => divide(sum, weight_sum, data, |quotient| quotient as f32),
-        (Sum::F64(sum), Dtype::F64) => divide(sum, weight_sum, data, |quotient| quotient),
-        (Sum::F32(_), Dtype::F64) => unreachable!("an F64 tensor is summed in f64"),
+fn divide_slice(sum: &[f64], dtype: Dtype, weight_sum: f64, data: &mut Vec<u8>) {
+    match dtype {
+        Dtype::F32 => divide(sum, weight_sum, data, |quotient| quotient as f32),
+        Dtype::F64 => divide(sum, weight_sum, data, |quotient| quotient),
     }
 }
 
-fn divide<A: Element, T: Element>(
-    sum: &[A],
-    weight_sum: f64,
-    data: &mut Vec<u8>,
-    round: impl Fn(f64) -> T,
-) {
+fn divide<T: Element>(sum: &[f64], weight_sum: f64, data: &mut Vec<u8>, round: impl Fn(f64) -> T) {
     let place = data.len();
     data.resize(place + sum.len() * T::BYTES, 0);
     let mut block = [T::ZERO; BLOCK_ELEMENTS];
@@ -304,7 +276,7 @@ fn divide<A: Element, T: Element>(
         sum.chunks(BLOCK_ELEMENTS).zip(data[place..].chunks_mut(BLOCK_ELEMENTS * T::BYTES))
     {
         for (value, sum) in block.iter_mut().zip(sums) {
-            *value = round(sum.to_f64() / weight_sum);
+            *value = round(sum / weight_sum);
         }
         T::write(&block[..sums.len()], bytes);
     }

@@ -4,7 +4,7 @@
 use raftgrid_proto::v1::{Combine as CombineMessage, Optimizer};
 
 use crate::combine::Combine;
-use crate::optimizer::{FEDAVG, OptimizerError, ServerOptimizer};
+use crate::optimizer::{AVERAGE, FEDAVG, OptimizerError, ServerOptimizer};
 use crate::quantization::Bits;
 use crate::schedule::Schedule;
 use crate::train_error::TrainError;
@@ -29,8 +29,9 @@ impl RoundRule {
         let mut server = ServerOptimizer::from_proto(optimizer)?;
         if optimizer.has_schedule() {
             let schedule = Schedule::from_proto(optimizer.get_schedule())?;
-            if optimizer.get_algorithm() == FEDAVG {
-                return Err(TrainError::ScheduleUnused(FEDAVG));
+            if let Some(name) = [AVERAGE, FEDAVG].into_iter().find(|it| *it == optimizer.algorithm)
+            {
+                return Err(TrainError::ScheduleUnused(name));
             }
             server = server.with_learning_rate(server.learning_rate() * schedule.factor(round));
         }

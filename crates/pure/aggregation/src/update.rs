@@ -75,7 +75,7 @@ pub(crate) fn decode(update: &Contribution<'_>) -> Mean {
     }
 }
 
-/// Adds the gradients of the next window to a norm, of the tensors for which `counts` is true.
+/// Adds the gradients of the next window to a norm.
 pub(crate) fn add_to_norm(norm: &mut RunningNorm, window: &Window, combined: &Mean) {
     let tensors = window.layout.split(&combined.data).zip(&combined.changes);
     for (piece, ((spec, data), is_change)) in window.pieces.iter().zip(tensors) {

@@ -8,7 +8,7 @@ use sha2::{Digest as _, Sha256};
 /// Identifies the arithmetic: a weighted mean in shard order with an f32 accumulator and f64
 /// weights, then the optimizer. It is part of every inputs hash. A change of the arithmetic needs a
 /// new id and a new cluster version.
-pub const ALGORITHM_ID: &str = "raftgrid/weighted-mean-f32-shard-order/2";
+pub const ALGORITHM_ID: &str = "raftgrid/weighted-mean-f64-shard-order/3";
 
 /// The kind of artifacts that are segments of an archive.
 pub const LEDGER_KIND: &str = "ledger";

@@ -16,7 +16,7 @@ import numpy as np
 from .._common.portable_math import power
 from .._tensors.tensor_file import Params, canonical_names
 from ..errors import RaftgridError
-from ..optimizer import SGD, Adam, AdamW, DiLoCo, FedAdam, FedAvg, Optimizer
+from ..optimizer import SGD, Adam, AdamW, Average, DiLoCo, FedAdam, FedAvg, Optimizer
 from .combinations import l2_norm
 
 MOMENTUM_PREFIX = "momentum/"
@@ -75,6 +75,8 @@ def server_step(
             g = combined[name]
             if name in changes:
                 p = p - combined[name]
+            elif isinstance(optimizer, Average):
+                p = g
             elif is_adam:
                 p, slots = _adam(
 own,
@@ -105,7 +107,7 @@ def _settings_of(optimizer: Optimizer) -> _Settings:
         return _Settings(
             optimizer.lr, optimizer.weight_decay, optimizer.momentum, nesterov=optimizer.nesterov
         )
-    if isinstance(optimizer, FedAvg):
+    if isinstance(optimizer, (Average, FedAvg)):
         return _Settings(1.0)
     return _Settings(
         optimizer.lr, beta1=optimizer.momentum, nesterov=isinstance(optimizer, DiLoCo)

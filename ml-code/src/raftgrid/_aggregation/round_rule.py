@@ -12,7 +12,7 @@ from .._generated import ml_pb2
 from .._tensors import gradient_encoding, quantization, tensor_file
 from ..combine import Combine
 from ..errors import RaftgridError, TensorFileError
-from ..optimizer import SGD, FedAvg, Optimizer
+from ..optimizer import SGD, Average, FedAvg, Optimizer
 from ..schedule import Schedule
 from .combinations import combine
 from .optimizer_step import server_step
@@ -23,8 +23,8 @@ def scheduled(optimizer: Optimizer, schedule: Optional[Schedule], round: int) ->
     for FedAvg with a schedule, because its learning rate is always 1."""
     if schedule is None:
         return optimizer
-    if isinstance(optimizer, FedAvg):
-        raise ValueError("FedAvg does not take a schedule")
+    if isinstance(optimizer, (Average, FedAvg)):
+        raise ValueError(f"{type(optimizer).__name__} does not take a schedule")
     scaled = copy.copy(optimizer)
     object.__setattr__(scaled, "lr", optimizer.lr * schedule.factor(round))
     return scaled

@@ -2,12 +2,12 @@
 
 For each element, in the order of the shards::
 
-    sum = 0
-    sum = A(sum + A(w * g))    for each gradient g with weight w
-    mean = A(sum / W)          W is the sum of the weights
+    sum = -0
+    sum = sum + w * g    for each gradient g with weight w
+    mean = sum / W       W is the sum of the weights
 
-A rounds to the dtype of the tensor. Products and quotients are computed in float64, sums in the
-dtype of the tensor. NumPy rounds after each operation, so there are no fused ones.
+All is computed in float64, and the mean is then rounded to the dtype of the tensor. NumPy rounds
+after each operation, so there are no fused ones.
 """
 
 from __future__ import annotations
@@ -21,27 +21,25 @@ import numpy as np
 from .._generated.wire_limits import METRICS_BYTES_MAX, METRICS_MAX
 from .._tensors.tensor_file import Params
 
-ALGORITHM_ID = "raftgrid/weighted-mean-f32-shard-order/2"
+ALGORITHM_ID = "raftgrid/weighted-mean-f64-shard-order/3"
 
 
 def weighted_mean(contributions: Iterable[Tuple[float, Params]]) -> Params:
     """Returns the mean of gradients, which are given with their weights in the order of the shards.
     They have the same names, shapes and dtypes."""
     sums: Params = {}
+    dtypes = {}
     weight_sum = 0.0
     for weight, grads in contributions:
         weight = effective_weight(weight)
         with np.errstate(all="ignore"):
             for name, grad in grads.items():
-                product = np.asarray(grad.astype(np.float64) * weight).astype(grad.dtype)
-                before = sums.get(name)
-                sums[name] = np.asarray(
-                    (np.zeros_like(grad) if before is None else before) + product
-                )
+                sums[name] = sums.get(name, -0.0) + grad.astype(np.float64) * weight
+                dtypes[name] = grad.dtype
         weight_sum += weight
     with np.errstate(all="ignore"):
         return {
-            name: np.asarray(total.astype(np.float64) / weight_sum).astype(total.dtype)
+            name: np.asarray(total / weight_sum).astype(dtypes[name])
             for name, total in sums.items()
         }
 

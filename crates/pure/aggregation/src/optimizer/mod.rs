@@ -10,6 +10,7 @@
 //! | `sgd` | gradients | Sutskever et al., ICML 2013 |
 //! | `adam` | gradients | Kingma and Ba, ICLR 2015 |
 //! | `adamw` | gradients | Loshchilov and Hutter, ICLR 2019 |
+//! | `average` | models | Stich, ICLR 2019 |
 //! | `fedavg` | deltas | McMahan et al., AISTATS 2017 |
 //! | `fedavgm` | deltas | Hsu, Qi and Brown 2019 |
 //! | `fedadam` | deltas | Reddi et al., ICLR 2021 |
@@ -23,6 +24,7 @@
 pub(crate) mod elementwise;
 
 pub mod adam;
+pub mod average;
 pub mod fedadam;
 pub mod over_deltas;
 pub mod settings;
@@ -37,6 +39,7 @@ use elementwise::Elementwise;
 use crate::tensor_file_error::TensorFileError;
 
 pub use adam::{ADAM, ADAMW, Adam};
+pub use average::{AVERAGE, Average};
 pub use fedadam::{FEDADAM, FedAdam};
 pub use over_deltas::{DILOCO, FEDAVG, FEDAVGM};
 pub use sgd::{MOMENTUM_PREFIX, SGD, Sgd};
@@ -54,7 +57,7 @@ pub const STEP_NAME: &str = "step";
 pub enum OptimizerError {
     #[error(
         "failed to set up the optimizer: algorithm `{0}` is unknown; use sgd, adam, adamw, \
-         fedavg, fedavgm, fedadam or diloco"
+         average, fedavg, fedavgm, fedadam or diloco"
     )]
     Algorithm(String),
     /// A hyper-parameter is out of range.
@@ -98,6 +101,7 @@ pub enum ServerOptimizer {
     Adam(Adam),
     /// Adam over mean deltas.
     FedAdam(FedAdam),
+    Average(Average),
 }
 
 /// An operation on an algorithm with any number of slots.
@@ -113,6 +117,7 @@ impl ServerOptimizer {
             Self::Sgd(sgd) => sgd.visit(visit),
             Self::Adam(adam) => visit.visit(adam),
             Self::FedAdam(fedadam) => visit.visit(fedadam),
+            Self::Average(average) => visit.visit(average),
         }
     }
 
@@ -121,6 +126,7 @@ impl ServerOptimizer {
         Ok(match message.get_algorithm() {
             SGD => Self::Sgd(Sgd::from_proto(message)?),
             ADAM | ADAMW => Self::Adam(Adam::from_proto(message)?),
+            AVERAGE => Self::Average(Average::from_proto(message)?),
             FEDAVG => Self::Sgd(over_deltas::fedavg(message)?),
             FEDAVGM | DILOCO => Self::Sgd(over_deltas::with_momentum(message)?),
             FEDADAM => Self::FedAdam(FedAdam::from_proto(message)?),
@@ -133,6 +139,7 @@ impl ServerOptimizer {
             Self::Sgd(sgd) => &mut sgd.learning_rate,
             Self::Adam(adam) => &mut adam.learning_rate,
             Self::FedAdam(fedadam) => &mut fedadam.learning_rate,
+            Self::Average(average) => &mut average.learning_rate,
         }
     }
 

@@ -48,7 +48,7 @@ fn scalar_loop(round: &Round) -> Vec<u8> {
     }
     let mut data = Vec::new();
     for element in 0..round[0].2.len() {
-        let mut sum = 0.0_f64;
+        let mut sum = -0.0_f64;
         for (weight, _, b) in round {
             let product = weight * b[element];
             sum += product;
@@ -56,12 +56,12 @@ fn scalar_loop(round: &Round) -> Vec<u8> {
         data.extend((sum / weight_sum).to_le_bytes());
     }
     for element in 0..round[0].1.len() {
-        let mut sum = 0.0_f32;
+        let mut sum = -0.0_f64;
         for (weight, a, _) in round {
-            let product = (weight * f64::from(a[element])) as f32;
+            let product = weight * f64::from(a[element]);
             sum += product;
         }
-        data.extend(((f64::from(sum) / weight_sum) as f32).to_le_bytes());
+        data.extend(((sum / weight_sum) as f32).to_le_bytes());
     }
     data
 }

@@ -599,8 +599,10 @@ mod tests {
         }
 
         fn optimizer(&mut self) -> Optimizer {
-            let algorithm = self
-                .name(&["sgd", "adam", "adamw", "fedavg", "fedavgm", "fedadam", "diloco", "magic"]);
+            let algorithm = self.name(&[
+                "sgd", "adam", "adamw", "average", "fedavg", "fedavgm", "fedadam", "diloco",
+                "magic",
+            ]);
             let moments = matches!(algorithm.as_str(), "adam" | "adamw" | "fedadam");
             let usual = |there: bool, value: f64| if there { value } else { 0.0 };
             let mut optimizer = Optimizer {

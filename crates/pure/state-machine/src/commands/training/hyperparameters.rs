@@ -31,10 +31,11 @@ const NOTHING: Algorithm = Algorithm {
 
 /// All algorithms except `sgd`, which ignores settings that it doesn't know and has its own check
 /// of momentum.
-const ALGORITHMS: [Algorithm; 6] = [
+const ALGORITHMS: [Algorithm; 7] = [
     Algorithm { name: "adam", weight_decay: true, moments: true, ..NOTHING },
     Algorithm { name: "adamw", weight_decay: true, moments: true, ..NOTHING },
     Algorithm { name: "fedadam", moments: true, ..NOTHING },
+    Algorithm { name: "average", fixed_rate: true, ..NOTHING },
     Algorithm { name: "fedavg", fixed_rate: true, ..NOTHING },
     Algorithm { name: "fedavgm", momentum: true, ..NOTHING },
     Algorithm { name: "diloco", momentum: true, nesterov: true, ..NOTHING },
@@ -76,8 +77,9 @@ pub(crate) fn check_optimizer(field: &str, optimizer: &Optimizer) -> Result<(), 
     let bits = optimizer.update_bits;
     check(field, "update_bits", f64::from(bits), matches!(bits, 0 | 4 | 8), "0, 4 or 8")?;
     match optimizer.schedule.as_ref() {
-        Some(_) if optimizer.algorithm == "fedavg" => {
-            Err(invalid(&format!("{field}.schedule"), "not for fedavg: its learning rate is 1"))
+        Some(_) if ["average", "fedavg"].contains(&optimizer.get_algorithm()) => {
+            let why = format!("not for {}: its learning rate is 1", optimizer.algorithm);
+            Err(invalid(&format!("{field}.schedule"), why))
         }
         Some(schedule) => check_schedule(&format!("{field}.schedule"), schedule),
         None => Ok(()),
