@@ -7,7 +7,8 @@
 //! A shard stays with its trainer of the round before, as far as an even load allows (`keep`). The
 //! other shards are assigned in order, each to the trainer with the least unfinished work.
 //!
-//! If the job has sites, only the trainers at a shard's site can get it.
+//! If the job has sites, only the trainers at a shard's site can get it. A pinned shard has
+//! only one trainer.
 //!
 //! A shard gets a further trainer if its node is lost, or if it is a straggler. An offered
 //! gradient is withdrawn when the lease of its holder ends. In a sealed round, the sum notices
@@ -16,10 +17,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use protobuf::RepeatedField;
-use raftgrid_proto::sites;
+use raftgrid_proto::trainers::may_compute;
 use raftgrid_proto::v1::{
-    AssignShards, AssignmentRow, Command_oneof_kind, JobPhase, NodeStatus, Phase, RoundPhase,
-    SealRound, ShardAssignment, Task, TaskRow, TrainSpec, WithdrawGradient,
+    AssignShards, AssignmentRow, Command_oneof_kind, Job, JobPhase, NodeStatus, Phase, RoundPhase,
+    SealRound, ShardAssignment, Task, TaskRow, WithdrawGradient,
 };
 use raftgrid_state_machine::{PLATFORM, RoundPolicy, WITHDRAWN};
 
@@ -48,12 +49,12 @@ struct Trainer<'a> {
     /// It gets a shard only if no other trainer can take it.
     may_hang: bool,
     task: &'a Task,
-    train: &'a TrainSpec,
+    job: &'a Job,
 }
 
 impl Trainer<'_> {
     fn may_compute(&self, shard: u32) -> bool {
-        sites::may_compute(self.train, self.task, shard)
+        may_compute(self.job, self.task, shard)
     }
 
     /// Counts the shard as unfinished work, and returns its assignment.
@@ -332,7 +333,7 @@ fn trainers<'a>(context: &StepContext<'a>, liveness: &Liveness, job: u64) -> Vec
             unfinished: 0,
             may_hang: false,
             task: row.get_task(),
-            train,
+            job: job_row,
         })
         .collect();
     let trusted = |trainer: &Trainer<'_>| {

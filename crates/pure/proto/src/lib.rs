@@ -15,6 +15,7 @@ pub mod platforms;
 pub mod round_times;
 pub mod sites;
 pub mod task_types;
+pub mod trainers;
 
 #[allow(warnings, clippy::all, reason = "generated")]
 mod generated {

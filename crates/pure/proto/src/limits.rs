@@ -80,7 +80,13 @@ pub const SCALE_BLOCK_ELEMENTS: usize = 256;
 /// A trainer replays at most this many rounds to restore the state of a shard.
 pub const REPLAYED_ROUNDS_MAX: u32 = 16;
 
-/// A job pauses if so many rounds or updates in a row have a gradient that isn't finite.
+/// Bytes that a pinned shard sends to the others with each gradient.
+pub const SYNC_MESSAGE_BYTES_MAX: usize = 256;
+
+/// The most rounds of a job. A job with this many has no limit, and ends with its script.
+pub const ROUNDS_MAX: u64 = 1_000_000_000;
+
+/// A job pauses if so many rounds in a row have a gradient that isn't finite.
 pub const SKIPPED_IN_A_ROW_MAX: u32 = 20;
 
 /// Bytes of the sketch of a gradient.

@@ -19,8 +19,3 @@ pub fn constraint(site: &str) -> Constraint {
 pub fn of_task(task: &Task) -> Option<&str> {
     task.get_spec().constraints.last().filter(|it| it.key == LABEL).map(Constraint::get_value)
 }
-
-/// Returns whether this trainer of the job may compute the shard.
-pub fn may_compute(train: &TrainSpec, trainer: &Task, shard: u32) -> bool {
-    of_index(train, shard).is_none_or(|site| Some(site) == of_task(trainer))
-}

@@ -325,13 +325,14 @@ fn check_job(
             job.model_version, job.rounds_committed
         ));
     }
-    let rounds = job.get_spec().get_train().rounds;
+    let rounds = crate::round_policy::RoundPolicy::from_job(row).rounds;
     let is_done = job.rounds_committed == rounds || job.stopped;
     let has_outputs = raftgrid_proto::outputs::declared(job.get_spec().get_task()).next().is_some();
+    let waits_for_trainers = has_outputs || job.pins_shards;
     let fits_phase = match job.phase {
         JobPhase::JOB_COMPLETED => is_done,
-        JobPhase::JOB_STORING => is_done && has_outputs && open > 0,
-        JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED => !is_done || has_outputs,
+        JobPhase::JOB_STORING => is_done && waits_for_trainers && open > 0,
+        JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED => !is_done || waits_for_trainers,
         _ => !is_done,
     };
     if job.get_spec().has_train() && !fits_phase {

@@ -137,8 +137,9 @@ pub const TICK_AHEAD_MS_MAX: u64 = 60 * 1_000;
 pub const SHARDS_MAX: u32 = 1_024;
 /// Trainers of a job. One command creates all of them.
 pub const TRAINERS_MAX: u32 = 256;
-/// Rounds of a job.
-pub const ROUNDS_MAX: u64 = 1_000_000_000;
+/// The relative distance up to which a replay may differ by the order of sums. A larger one shows
+/// that the script has lost a part of its state.
+pub const REPLAY_DISTANCE_MAX: f64 = 0.1;
 /// Rows of an epoch, and rows that a shard uses in all epochs.
 pub const DATA_ROWS_MAX: u64 = 1 << 62;
 /// Assignments of a round.

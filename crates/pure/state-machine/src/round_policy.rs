@@ -4,6 +4,7 @@
 //! Commands, the leader and the audit all use this module. Decision 0034 has the reasons.
 
 use raftgrid_base::SplitMix64;
+use raftgrid_proto::limits::ROUNDS_MAX;
 use raftgrid_proto::v1::{JobRow, RoundPhase, RoundRow};
 
 /// The rules of a job's rounds.
@@ -11,7 +12,7 @@ use raftgrid_proto::v1::{JobRow, RoundPhase, RoundRow};
 pub struct RoundPolicy {
     /// Number of shards.
     pub shards: u32,
-    /// Number of rounds.
+    /// Rounds after which the job completes. The limit of a job with pinned shards only pauses it.
     pub rounds: u64,
     /// Contributions that close a round.
     pub quorum: u32,
@@ -38,7 +39,7 @@ impl RoundPolicy {
         let quorum = if train.quorum == 0 { train.shards } else { train.quorum };
         Self {
             shards: train.shards,
-            rounds: train.rounds,
+            rounds: if job_row.get_job().pins_shards { ROUNDS_MAX } else { train.rounds },
             quorum,
             minimum: if train.min_contributions == 0 { quorum } else { train.min_contributions },
             deadline_ms: train.round_deadline_ms,

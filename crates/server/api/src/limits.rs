@@ -97,6 +97,8 @@ pub const WATCHES_MAX: usize = 4_096;
 pub const KEEP_ALIVES_MAX: usize = 4_096;
 /// Rounds that a watch reads at once.
 pub const WATCH_ROUNDS_MAX: usize = 256;
+/// Bytes of a trainer's report about its script. The job keeps only their beginning.
+pub const SCRIPT_PROBLEM_BYTES_MAX: usize = 16 << 10;
 /// Shortest time between two reads of a job's watch. Each gradient changes the rows of the job, and
 /// a watch that followed each change would slow down fast rounds.
 pub const WATCH_JOB_PAUSE: Duration = Duration::from_millis(25);

@@ -63,3 +63,10 @@ export class Rounds {
     return times.sort((a, b) => a - b)[Math.floor((times.length - 1) / 2)];
   }
 }
+
+/** The `rounds` of a job that ends with its script. */
+const NO_LIMIT = 1_000_000_000;
+
+export function hasRoundLimit(train) {
+  return Number(train.rounds) < NO_LIMIT;
+}

@@ -276,6 +276,8 @@ pub struct InitModelMeta {
     pub optimizer: Optimizer,
     /// How the gradients of a round are combined. `None`: as the job's spec says.
     pub combine: Option<Combine>,
+    /// Whether trainer i computes only shard i.
+    pub pins_shards: bool,
     /// The SHA-256 of a model that the trainer doesn't send, but only wants to compare.
     pub offered_digest: Option<[u8; 32]>,
     /// Opaque.

@@ -346,8 +346,8 @@ fn trainer_data(train: &keys::Train) -> Json {
 fn train(train: keys::Train) -> TrainSpec {
     TrainSpec {
         shards: train.shards,
-        trainers: train.trainers,
-        rounds: train.rounds,
+        trainers: train.trainers.unwrap_or(train.shards),
+        rounds: train.rounds.unwrap_or(raftgrid_proto::limits::ROUNDS_MAX),
         seed: train.seed,
         verify: train.verify.unwrap_or(0.01),
         norm_limit: train.norm_limit,

@@ -119,8 +119,8 @@ pub(crate) struct Matmul {
 pub(crate) struct Train {
     pub(crate) script: String,
     pub(crate) shards: u32,
-    pub(crate) trainers: u32,
-    pub(crate) rounds: u64,
+    pub(crate) trainers: Option<u32>,
+    pub(crate) rounds: Option<u64>,
     #[serde(default)]
     pub(crate) args: Vec<String>,
     pub(crate) config: Option<AnyValue>,

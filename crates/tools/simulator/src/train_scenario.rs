@@ -289,7 +289,8 @@ impl TrainScenario {
         let mut rng = Rng::new(mix(if payload == Payload::Different { !seed } else { seed }));
         let tensor_file =
             TensorFile::parse(model).expect("a verified model must be a valid tensor file");
-        let values: Vec<f32> = tensor_file.tensors().flat_map(|(_, data)| f32s(data)).collect();
+        let narrow = tensor_file.tensors().filter(|(spec, _)| spec.dtype == Dtype::F32);
+        let values: Vec<f32> = narrow.flat_map(|(_, data)| f32s(data)).collect();
         self.tensor_file(&mut |place| match payload {
             Payload::NotFinite if place == 0 => f32::NAN,
             Payload::Correct | Payload::Different | Payload::NotFinite => {
@@ -309,11 +310,14 @@ impl TrainScenario {
             dtype: Dtype::F32,
             shape: shape.clone(),
         };
-        let layout = Layout::new(self.shapes.iter().map(spec).collect())
+        // Sums are in f64, so the rounding of an F32 tensor would hide their order.
+        let wide = TensorSpec { name: "wide".to_owned(), dtype: Dtype::F64, shape: vec![1] };
+        let layout = Layout::new(self.shapes.iter().map(spec).chain([wide]).collect())
             .expect("the layout of a scenario must be valid");
-        let data: Vec<u8> =
-            (0..layout.elements()).flat_map(|place| value(place).to_le_bytes()).collect();
-        layout.write_concatenated(&data).expect("each element must have four bytes")
+        // F64 tensors come first.
+        let mut data = f64::from(value(0)).to_le_bytes().to_vec();
+        data.extend((0..layout.elements() - 1).flat_map(|place| value(place).to_le_bytes()));
+        layout.write_concatenated(&data).expect("the data must fit the layout")
     }
 
     /// Returns the result of a run without faults. `attempts` has the attempt of each round and

@@ -306,6 +306,7 @@ impl Trainer {
             lease_epoch: self.lease.epoch,
             optimizer: self.scenario.optimizer.clone(),
             combine: self.scenario.combine.clone(),
+            pins_shards: false,
             offered_digest: None,
             platform_fingerprint: Vec::new(),
         };

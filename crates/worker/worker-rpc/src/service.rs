@@ -418,7 +418,8 @@ fn lease_of(caller: &Result<Caller, RpcStatus>) -> Option<LeaseId> {
 
 /// Call it before the process gets these steps.
 fn note_steps(task: &TaskContext, response: &NextShardsResponse) {
-    for step in response.get_steps().iter().flat_map(|step| step.replay.iter().chain([step])) {
+    let steps = response.steps.iter().chain(response.step_after_end.as_ref());
+    for step in steps.flat_map(|step| step.replay.iter().chain([step])) {
         task.remember_model(step.get_round(), step.get_model_digest());
     }
     if let Some(holder) = &task.holder {

@@ -505,13 +505,11 @@ class ErrorInfo(_message.Message):
     def __init__(self, reason: _Optional[str] = ..., domain: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class RowSpan(_message.Message):
-    __slots__ = ("total", "first", "count", "counts_batches")
+    __slots__ = ("total", "first", "count")
     TOTAL_FIELD_NUMBER: _ClassVar[int]
     FIRST_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
-    COUNTS_BATCHES_FIELD_NUMBER: _ClassVar[int]
     total: int
     first: int
     count: int
-    counts_batches: bool
-    def __init__(self, total: _Optional[int] = ..., first: _Optional[int] = ..., count: _Optional[int] = ..., counts_batches: bool = ...) -> None: ...
+    def __init__(self, total: _Optional[int] = ..., first: _Optional[int] = ..., count: _Optional[int] = ...) -> None: ...

@@ -101,14 +101,14 @@ SCALE_BLOCK_ELEMENTS = 256
 REPLAYED_ROUNDS_MAX = 16
 """A trainer replays at most this many rounds to restore the state of a shard."""
 
-LOOP_STATE_BYTES_MAX = 16 << 10
-"""Bytes of the state of a loop that are in the ledger. Larger values are in artifacts."""
+SYNC_MESSAGE_BYTES_MAX = 256
+"""Bytes that a pinned shard sends to the others with each gradient."""
 
-LOOP_ARTIFACTS_MAX = 64
-"""Artifacts of the state of a loop."""
+ROUNDS_MAX = 1_000_000_000
+"""The most rounds of a job. A job with this many has no limit, and ends with its script."""
 
 SKIPPED_IN_A_ROW_MAX = 20
-"""A job pauses if so many rounds or updates in a row have a gradient that isn't finite."""
+"""A job pauses if so many rounds in a row have a gradient that isn't finite."""
 
 SKETCH_BYTES_MAX = 256
 """Bytes of the sketch of a gradient."""

@@ -115,10 +115,11 @@ pub fn waiting_task(rows: &dyn Rows, job: &JobRow) -> Result<Option<String>, Row
     let mut open = if is_active(job) { shown_rows(rows, job)? } else { Vec::new() };
     let mut cause = None;
     while let Some(mut row) = open.pop() {
-        if row.open_epoch != 0 {
+        // A job with pinned shards needs a node for each of its trainers.
+        if row.open_epoch != 0 && !job.get_job().pins_shards {
             return Ok(None);
         }
-        if is_over(row.get_task()) {
+        if row.open_epoch != 0 || is_over(row.get_task()) {
             continue;
         }
         if let Some(training) = training_of(rows, &row)? {

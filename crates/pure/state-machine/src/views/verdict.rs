@@ -23,7 +23,11 @@ pub(crate) fn why_irreproducible(job_row: &JobRow) -> Option<String> {
     if job.get_spec().get_train().private {
         return Some("the job is private, so its random numbers are secret".to_owned());
     }
-    let note = &job_row.platform_fingerprint_note;
+    let operation = &job.nondeterministic_operation;
+    if !operation.is_empty() && job.within_tolerance == 0 {
+        return Some(format!("the script uses {operation}, which has no deterministic kernel"));
+    }
+    let note = &job.platform_difference;
     if !note.is_empty() && job.within_tolerance == 0 {
         return Some(format!("platform fingerprints differ: {note}"));
     }
@@ -55,6 +59,12 @@ pub(super) fn reproducible(
     if job.compared == 0 && all.equal > 0 {
         let why = format!("no step since round {} was computed twice", job.first_round);
         return ("unverified", why);
+    }
+    if job.compared == 0 && job.pins_shards {
+        return (
+            "unverified",
+            "no trainer has restarted, so no step was computed twice".to_owned(),
+        );
     }
     if job.compared == 0 {
         let why = "no (round, shard) was computed twice; see the job's `verify`";

@@ -35,6 +35,7 @@ mod offers;
 mod older_attempts;
 mod outputs;
 mod pinned_inputs;
+mod pinned_shards;
 mod pins;
 mod placement;
 mod preconditions;

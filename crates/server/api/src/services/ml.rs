@@ -2,6 +2,7 @@
 
 use raftgrid_proto::limits::{
     METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX, SKETCH_BYTES_MAX, SLICE_PORT_BYTES_MAX,
+    SYNC_MESSAGE_BYTES_MAX,
 };
 use std::sync::Arc;
 
@@ -122,6 +123,7 @@ impl UploadChunk for GradientChunk {
                 .into(),
             replayed_rounds: self.replayed_rounds,
             compute_ms: self.compute_ms,
+            sync_message: self.take_sync_message(),
             sketch: self.take_sketch(),
             skipped: self.skipped,
             ..GradientDescription::default()
@@ -174,6 +176,7 @@ fn check_gradient_head(chunk: &GradientChunk) -> Answer<()> {
         PLATFORM_FINGERPRINT_BYTES_MAX,
     )?;
     validate::size("holder", chunk.get_holder().compute_size() as usize, SLICE_PORT_BYTES_MAX)?;
+    validate::size("sync_message", chunk.sync_message.len(), SYNC_MESSAGE_BYTES_MAX)?;
     validate::size("sketch", chunk.get_sketch().len(), SKETCH_BYTES_MAX)?;
     Ok(())
 }
@@ -193,6 +196,7 @@ impl UploadChunk for InitModelChunk {
             lease_epoch: self.get_lease_epoch(),
             optimizer: self.take_optimizer(),
             combine: self.combine.take(),
+            pins_shards: self.pins_shards,
             offered_digest: offered_digest(self.get_offered_digest())?,
             platform_fingerprint: self.take_platform_fingerprint(),
         };
@@ -277,14 +281,26 @@ async fn next_shards(
 ) -> Answer<NextShardsResponse> {
     let task_id = or_metadata(request.take_task_id(), &context.task_id);
     validate::name("task_id", &task_id)?;
+    let epoch = request.lease_epoch;
+    let mut commands = Vec::new();
+    if let Some(problem) = request.problem.take() {
+        validate::size(
+            "problem",
+            problem.compute_size() as usize,
+            limits::SCRIPT_PROBLEM_BYTES_MAX,
+        )?;
+        let problem = Some(problem).into();
+        let report =
+            ReportProblem { task_id: task_id.clone(), epoch, problem, ..Default::default() };
+        commands.push(Command_oneof_kind::report_problem(report));
+    }
     if request.stop {
-        let stop =
-            StopJob { task_id: task_id.clone(), epoch: request.lease_epoch, ..StopJob::default() };
-        read_at(
-            &core,
-            propose(&core, &context, "", Command_oneof_kind::stop_job(stop)).await?.position,
-        )
-        .await?;
+        let stop = StopJob { task_id: task_id.clone(), epoch, ..StopJob::default() };
+        commands.push(Command_oneof_kind::stop_job(stop));
+    }
+    for command in commands {
+        let reply = propose(&core, &context, "", command).await?;
+        read_at(&core, reply.position).await?;
     }
     request.set_task_id(task_id);
     ask(|done| core.ports.leader.next_shards(request, done)).await

@@ -34,6 +34,7 @@ import { sweep } from './sweep.js';
 import { taskLog } from './task-log.js';
 import { TASKS, TASK_COLUMNS } from './tasks.js';
 import { training } from './training.js';
+import { hasRoundLimit } from '../rounds.js';
 
 /** A round that is open for longer gets a notice. */
 const SLOW_ROUND_MS = 10_000;
@@ -142,6 +143,11 @@ function lastRound({ lastRoundTimes }) {
   return ['Last round', duration(total), shares.join(', ')];
 }
 
+function roundLimit(job, roundMs) {
+  if (!hasRoundLimit(job.spec.train)) return 'until the script ends';
+  return [`of ${count(job.spec.train.rounds)}`, timeLeft(job, roundMs)];
+}
+
 /** Assumes that the other rounds take as long as the recent ones. */
 function timeLeft(job, roundMs) {
   const rounds = number(job.spec.train.rounds) - number(job.roundsCommitted);
@@ -170,7 +176,7 @@ function numbers(job, roundMs, failures) {
   ];
   if (train) {
     return tiles([
-      ['Rounds', count(job.roundsCommitted), [`of ${count(train.rounds)}`, timeLeft(job, roundMs)]],
+      ['Rounds', count(job.roundsCommitted), roundLimit(job, roundMs)],
       elapsed,
       lastRound(job),
       failures ?? ['Failures', NONE],

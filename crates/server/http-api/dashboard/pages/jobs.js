@@ -6,6 +6,7 @@ import { hasJobEnded, jobState, stateBadge } from '../states.js';
 import { withWaiting } from '../waiting.js';
 import { bar, card, code, detail, empty, heading, link, muted, time } from '../widgets.js';
 import { compareLink } from './compare.js';
+import { hasRoundLimit } from '../rounds.js';
 
 export const JOBS = {
   method: 'JobService/List',
@@ -31,6 +32,7 @@ function hasStatus(job, status) {
 function progress({ spec, roundsCommitted }) {
   const rounds = spec?.train?.rounds;
   if (!rounds) return NONE;
+  if (!hasRoundLimit(spec.train)) return count(roundsCommitted);
   return bar(roundsCommitted, rounds, `${count(roundsCommitted)} / ${count(rounds)}`);
 }
 

@@ -145,6 +145,7 @@ fn commit(
     commit.set_task_id(meta.task_id.clone());
     commit.set_epoch(meta.lease_epoch);
     commit.set_optimizer(meta.optimizer.clone());
+    commit.pins_shards = meta.pins_shards;
     commit.combine = meta.combine.clone().into();
     commit.set_platform_fingerprint(meta.platform_fingerprint.clone());
     reach(Point::FirstModelPlaced);

@@ -1,6 +1,7 @@
 //! Builds the steps that `NextShards` returns to a trainer. Each step names a round, a shard, the
 //! model to compute over, a seed, and the state and cursor of the shard.
 
+use raftgrid_proto::trainers;
 use raftgrid_proto::v1::{
     AssignmentRow, ContributionRow, JobRow, NextShardsResponse, RoundPhase, RoundRow,
     ShardAssignment, ShardStep, TaskRow,
@@ -24,6 +25,14 @@ pub(crate) fn next_steps(
     response.set_has_model(job.has_model);
     response.set_finished(!job.phase.has_work_left());
     response.set_steps(steps_of(rows, task, row, epoch)?.into());
+    response.set_pins_shards(job.pins_shards);
+    if job.pins_shards
+        && job.stopped
+        && let Some(round) = views::round_of(rows, row.sequence, job.rounds_committed)?
+    {
+        let shard = trainers::number(&task.get_task().task_id);
+        response.set_step_after_end(step(rows, row, &round, shard)?);
+    }
     if let Some(step) = response.steps.first() {
         response.set_model(inline_model(rows, row, step.round)?);
     }
@@ -81,8 +90,10 @@ fn step(
     shard: u32,
 ) -> Result<ShardStep, RowsError> {
     let mut previous = views::previous_contribution(rows, job, round.round, shard)?;
+    // A loop declares its state, and only a replay shows whether it has forgotten something.
+    let must_replay = job.get_job().pins_shards && previous.position > job.program_position;
     let (state, replay) = match previous.take_later_state_artifact() {
-        later if later.is_empty() => {
+        later if later.is_empty() || must_replay => {
             (previous.get_description().shard_state_artifact.clone(), replay(rows, job, &previous)?)
         }
         later => (later, Vec::new()),
@@ -131,7 +142,18 @@ fn step_without_state(
         num_shards: train.shards,
         seed: raftgrid_aggregation::seed::shard_seed(train.seed, round.round, shard),
         model_digest: round.input_model_digest.clone(),
+        sync_messages: sync_messages(rows, job, round.round)?.into(),
         rows: Some(views::row_cursor(rows, job, round.round, shard)?).into(),
         ..ShardStep::default()
     })
+}
+
+/// Returns what the pinned shards have sent to each other at the end of the round before.
+fn sync_messages(rows: &dyn Rows, job: &JobRow, round: u64) -> Result<Vec<Vec<u8>>, RowsError> {
+    let job = job.get_job();
+    let Some(before) = round.checked_sub(1).filter(|_| job.pins_shards) else {
+        return Ok(Vec::new());
+    };
+    let contributions = views::contributions(rows, &job.job_id, before)?;
+    Ok(contributions.into_iter().map(|mut row| row.take_description().sync_message).collect())
 }

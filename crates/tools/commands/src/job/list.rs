@@ -10,6 +10,7 @@ use serde_json::Value;
 use structopt::StructOpt;
 
 use super::job_json;
+use super::round_count::with_limit;
 use crate::context::Context;
 
 const PHASES: &[&str] = &[
@@ -107,7 +108,7 @@ fn explain(client: &Client, job: &mut Job) {
 fn row(job: &Job) -> Vec<String> {
     let train = job.get_spec().get_train();
     let rounds = match job.get_spec().has_train() {
-        true => format!("{}/{}", job.get_rounds_committed(), train.get_rounds()),
+        true => with_limit(job.rounds_committed, "/", train.rounds),
         false => String::new(),
     };
     vec![

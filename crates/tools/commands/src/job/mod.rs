@@ -10,6 +10,7 @@ pub mod plot;
 pub mod rerun;
 pub mod results;
 pub mod resume;
+mod round_count;
 pub mod round_rules;
 mod round_times;
 pub(crate) mod rounds;
@@ -281,11 +282,11 @@ fn show(context: &Context, response: &GetJobResponse, waits: String) {
         ("finished", ago(job.get_finished_at_ms() / 1_000)),
     ];
     if job.get_spec().has_train() {
-        let stopped = if job.get_stopped() { ", then stopped" } else { "" };
+        let stopped = if job.stopped && !job.pins_shards { ", then stopped" } else { "" };
         pairs.extend([
             (
                 "rounds",
-                format!("{} of {}{stopped}", job.get_rounds_committed(), train.get_rounds()),
+                round_count::with_limit(job.rounds_committed, " of ", train.rounds) + stopped,
             ),
             ("kept rounds", ranges(job.get_kept_rounds())),
             ("shards", train.get_shards().to_string()),
@@ -294,6 +295,8 @@ fn show(context: &Context, response: &GetJobResponse, waits: String) {
             ("last round", round_times::text(job.last_round_times.as_ref(), 1)),
             ("mean round", round_times::text(job.total_round_times.as_ref(), own_rounds(job))),
             ("metrics", rounds::metrics_text(job.get_metrics_json())),
+            ("machines", job.platform_difference.clone()),
+            ("nondeterministic", job.nondeterministic_operation.clone()),
             ("quarantined", job.get_quarantined_nodes().join(", ")),
             (
                 "model",

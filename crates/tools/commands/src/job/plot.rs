@@ -6,6 +6,7 @@ use raftgrid_terminal::failure::{Failure, Result};
 use serde_json::json;
 use structopt::StructOpt;
 
+use super::round_count::with_limit;
 use crate::context::Context;
 use crate::plots::{Curve, Curves, Form, PANELS_MAX, draw};
 
@@ -39,7 +40,7 @@ pub fn run(context: &Context, args: &Plot) -> Result<()> {
     let chosen = chosen(&args.name, &curves, &args.metric)?;
     let train = job.get_job().get_spec().get_train();
     let committed = job.get_job().get_rounds_committed();
-    let title = format!("{}, {committed} of {} rounds", args.name, train.get_rounds());
+    let title = format!("{}, {} rounds", args.name, with_limit(committed, " of ", train.rounds));
     draw(&args.file, form, &title, &chosen)?;
     let names: Vec<&str> = chosen.iter().map(|curve| curve.metric.as_str()).collect();
     let file = args.file.display();

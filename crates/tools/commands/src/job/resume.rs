@@ -41,7 +41,7 @@ pub struct Resume {
     #[structopt(
         long,
         value_name = "KIND",
-        possible_values = &[platforms::SAME, platforms::PORTABLE, platforms::ANY]
+        possible_values = &[platforms::MIXED, platforms::SAME, platforms::PORTABLE, platforms::ANY]
     )]
     pub platform: Option<String>,
     #[structopt(flatten)]

@@ -1,6 +1,7 @@
 //! Follows a job: one line for each committed round, with the leader and the time that the round
 //! took.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -8,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use raftgrid_client::Client;
+use raftgrid_proto::limits::ROUNDS_MAX;
 use raftgrid_proto::v1::{
     GetJobResponse, Job, JobPhase, RoundSummary, Task, TaskStatus, WatchJobResponse,
 };
@@ -16,6 +18,7 @@ use raftgrid_terminal::output::{line, thousands};
 use serde_json::{Value, json};
 
 use super::drawing::Drawing;
+use super::round_count::with_limit;
 use super::waiting::WaitingReasons;
 use super::waiting::is_held_up;
 use crate::context::Context;
@@ -162,14 +165,12 @@ pub(crate) fn metrics_text(metrics_json: &str) -> String {
 
 /// Formats the line of a round.
 pub(crate) fn round_line(round: &Round, leader: &str) -> String {
-    let width = round.rounds.to_string().len();
+    let count = with_limit(round.number, "/", round.rounds);
+    let width = if round.rounds == ROUNDS_MAX { 0 } else { 2 * round.rounds.to_string().len() + 1 };
     let metrics = metrics_text(&round.metrics_json);
     let ms = thousands(round.took.as_millis());
     let ended = if round.ended.is_empty() { String::new() } else { format!("  {}", round.ended) };
-    format!(
-        "round {:>width$}/{}  {metrics}  leader {leader}  +{ms} ms{ended}",
-        round.number, round.rounds
-    )
+    format!("round {count:>width$}  {metrics}  leader {leader}  +{ms} ms{ended}")
 }
 
 /// The predicate of a sentence about a job.
@@ -230,7 +231,7 @@ pub(crate) fn follow(context: &Context, client: &Client, name: &str, lines: bool
         }
     }
     let mut rounds = Rounds::since(Instant::now());
-    let mut has_warned = false;
+    let mut shown = BTreeSet::new();
     for change in client.watch_job(name, 0) {
         let mut change = change?;
         if let (Some(round), Some(leader)) = (rounds.next(&change), &leader) {
@@ -243,9 +244,8 @@ pub(crate) fn follow(context: &Context, client: &Client, name: &str, lines: bool
             }
         }
         job = change.take_job();
-        if job.get_mismatches() > 0 && !has_warned {
-            has_warned = true;
-            drawing.above(|| warn_of_mismatches(context, name));
+        for warning in new_warnings(&job, &mut shown) {
+            drawing.above(|| context.output.note(warning));
         }
         let has_all_rounds = rounds.newest >= job.get_rounds_committed();
         if job.get_phase() == JobPhase::JOB_PAUSED
@@ -260,8 +260,8 @@ pub(crate) fn follow(context: &Context, client: &Client, name: &str, lines: bool
         drawing.end(|| line(format_args!("job {name} is {}", job.status)));
     }
     // A second computation may arrive after the last round.
-    if job.get_mismatches() > 0 && !has_warned {
-        warn_of_mismatches(context, name);
+    for warning in new_warnings(&job, &mut shown) {
+        context.output.note(warning);
     }
     if job.get_phase() == JobPhase::JOB_COMPLETED && !job.get_reason().is_empty() {
         let reason = job.get_reason();
@@ -272,11 +272,32 @@ pub(crate) fn follow(context: &Context, client: &Client, name: &str, lines: bool
     Ok(job)
 }
 
-fn warn_of_mismatches(context: &Context, name: &str) {
-    context.output.note(format_args!(
-        "warning: job {name} is not reproducible: a gradient differed when it was computed again; \
-         try: gridctl job audit {name}"
-    ));
+/// Returns the reasons why a job may not repeat its bits, each only once.
+fn new_warnings(job: &Job, shown: &mut BTreeSet<String>) -> Vec<String> {
+    let name = &job.job_id;
+    let difference = &job.platform_difference;
+    let operation = &job.nondeterministic_operation;
+    let mut warnings = Vec::new();
+    if job.mismatches > 0 {
+        warnings.push(format!(
+            "warning: job {name} is not reproducible: a gradient differed when it was computed \
+             again; try: gridctl job audit {name}"
+        ));
+    }
+    if !difference.is_empty() {
+        warnings.push(format!(
+            "warning: {difference}, so the bits depend on the machines; to wait for equal ones, \
+             use --platform same"
+        ));
+    }
+    if !operation.is_empty() {
+        warnings.push(format!(
+            "warning: {operation} has no deterministic kernel, so the trainers start again \
+             without them, and the bits may vary"
+        ));
+    }
+    warnings.retain(|warning| shown.insert(warning.clone()));
+    warnings
 }
 
 fn round_json(round: &Round, leader: &str) -> Value {

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use raftgrid_base::hex;
 use raftgrid_client::Client;
-use raftgrid_proto::limits::JOB_NAME_BYTES_MAX;
+use raftgrid_proto::limits::{JOB_NAME_BYTES_MAX, ROUNDS_MAX};
 use raftgrid_proto::v1::TrainSpec;
 use raftgrid_proto::{aggregators, platforms};
 use raftgrid_terminal::failure::{Failure, Result};
@@ -33,18 +33,18 @@ pub struct Train {
     /// Folder that the tasks get and start in [default: the script's]
     #[structopt(long, parse(from_os_str), value_name = "DIR")]
     pub folder: Option<PathBuf>,
-    /// Name of the job
+    /// Name of the job [default: that of the script]
     #[structopt(long, value_name = "NAME")]
-    pub name: String,
+    pub name: Option<String>,
     /// Parts of the data
-    #[structopt(long, value_name = "N")]
+    #[structopt(long, default_value = "1", value_name = "N")]
     pub shards: u32,
-    /// Trainers, which are processes on the nodes
+    /// Trainers, which are processes on the nodes [default: one for each shard]
     #[structopt(long, value_name = "N")]
-    pub trainers: u32,
-    /// Rounds to train
+    pub trainers: Option<u32>,
+    /// Rounds of job.rounds(); a loop with raftgrid.Run pauses there [default: no limit]
     #[structopt(long, value_name = "N")]
-    pub rounds: u64,
+    pub rounds: Option<u64>,
     /// Begin at a kept round of another job, with all its states
     #[structopt(long, value_name = "JOB@ROUND")]
     pub from: Option<String>,
@@ -72,11 +72,11 @@ pub struct Train {
         possible_values = &[aggregators::REPLICAS, aggregators::WORKERS]
     )]
     pub aggregators: Option<String>,
-    /// Which machines train [default: same]
+    /// Which machines train [default: mixed]
     #[structopt(
         long,
         value_name = "KIND",
-        possible_values = &[platforms::SAME, platforms::PORTABLE, platforms::ANY]
+        possible_values = &[platforms::MIXED, platforms::SAME, platforms::PORTABLE, platforms::ANY]
     )]
     pub platform: Option<String>,
     /// Processes of each trainer, for DDP or FSDP2 on one machine [default: 1]
@@ -102,6 +102,13 @@ pub struct Train {
     /// Arguments of the script
     #[structopt(last = true, value_name = "ARGUMENTS")]
     pub args: Vec<String>,
+}
+
+impl Train {
+    pub(crate) fn job_name(&self) -> String {
+        let of_script = || self.script.file_stem().unwrap_or_default().display().to_string();
+        self.name.clone().unwrap_or_else(of_script)
+    }
 }
 
 pub(crate) struct Submitted {
@@ -132,6 +139,13 @@ pub fn run(context: &Context, args: &Train) -> Result<()> {
         "bundle_files": submitted.bundle.files.len(),
     });
     context.output.done(sentence, &json);
+    let shards = args.shards;
+    if shards > 1 && args.rounds.is_none() {
+        context.output.note(format_args!(
+            "each shard gets 1/{shards} of the data, so an epoch has 1/{shards} of its steps, as \
+             with DDP; a fixed count of steps uses {shards} times the data"
+        ));
+    }
     if !args.watch {
         context.output.note(format_args!("follow it with: gridctl job watch {name}"));
         return Ok(());
@@ -143,15 +157,15 @@ pub fn run(context: &Context, args: &Train) -> Result<()> {
 pub(crate) fn check(args: &Train) -> Result<()> {
     let wrong = |what: &str, hint: &str| Err(Failure::usage(what.to_owned(), hint.to_owned()));
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    if args.name.is_empty() || args.name.len() > JOB_NAME_BYTES_MAX || !args.name.chars().all(plain)
-    {
+    let name = args.job_name();
+    if name.is_empty() || name.len() > JOB_NAME_BYTES_MAX || !name.chars().all(plain) {
         let rule = format!(
             "the name of a job has 1 to {JOB_NAME_BYTES_MAX} of the characters a-z, A-Z, 0-9, \
              `-`, `_` and `.`"
         );
         return wrong(&rule, "--name digits-1");
     }
-    if args.shards == 0 || args.trainers == 0 || args.rounds == 0 {
+    if args.shards == 0 || args.trainers == Some(0) || args.rounds == Some(0) {
         return wrong(
             "--shards, --trainers and --rounds must be at least 1",
             "--shards 6 --trainers 3 --rounds 60",
@@ -208,8 +222,7 @@ fn job_file(args: &Train) -> Result<JobFile> {
     let inputs = inputs(&args.inputs)?;
     let mut file = json!({"type": "train", "folder": folder.display().to_string(), "train": {
         "script": args.script.display().to_string(), "args": args.args, "shards": args.shards,
-        "trainers": args.trainers,
-        "rounds": args.rounds,
+        "rounds": args.rounds.unwrap_or(ROUNDS_MAX),
         "quorum": args.quorum.unwrap_or(0),
         "verify": args.verify,
         "private": args.private, "aggregators": args.aggregators.clone().unwrap_or_default(),
@@ -219,6 +232,9 @@ fn job_file(args: &Train) -> Result<JobFile> {
         "tolerance": args.tolerance,
         "sites": args.sites,
     }});
+    if let Some(trainers) = args.trainers {
+        file["train"]["trainers"] = json!(trainers);
+    }
     if !inputs.is_empty() {
         file["train"]["inputs"] = json!(inputs);
     }
@@ -226,7 +242,7 @@ fn job_file(args: &Train) -> Result<JobFile> {
         .map_err(|error| Failure::usage(error.to_string(), "smaller numbers"))?;
     let mut file = raftgrid_job_files::parse(&text, Path::new(""), &args.settings)?;
     let spec = &mut file.spec;
-    spec.set_name(args.name.clone());
+    spec.set_name(args.job_name());
     let train = if spec.has_train() { spec.mut_train() } else { spec.mut_array().mut_train() };
     // TOML has no numbers above 2^63.
     if args.seed != 0 {

@@ -12,6 +12,8 @@ use raftgrid_proto::v1::{
 };
 use raftgrid_terminal::output::{Output, ago, word};
 
+use super::round_count::with_limit;
+
 /// Time between two looks. Most jobs start earlier than the first.
 const INTERVAL: Duration = Duration::from_secs(4);
 
@@ -252,8 +254,8 @@ fn round_text(answer: &GetJobResponse, round: &OpenRound, problem: &str) -> Stri
     let accepted = round.get_accepted();
     let quorum = round.get_quorum();
     let head = format!(
-        "round {}/{rounds} began {began} and has {accepted} of {quorum} gradients; it waits for",
-        round.get_round() + 1
+        "round {} began {began} and has {accepted} of {quorum} gradients; it waits for",
+        with_limit(round.get_round() + 1, "/", rounds)
     );
     if !problem.is_empty() && !by_trainer.is_empty() {
         return format!("{head} space for the missing ones: {problem}");

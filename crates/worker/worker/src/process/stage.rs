@@ -272,6 +272,9 @@ impl Stage<'_> {
         add_element(variables, task);
         if let Some(job) = job {
             add_training(variables, job.get_spec().get_train());
+            if !job.nondeterministic_operation.is_empty() {
+                variables.insert("RAFTGRID_STRICT_KERNELS".to_owned(), "0".to_owned());
+            }
         }
         if let Some(place) = place_of(task).filter(|_| !matches!(plan, Workload::Torchrun(_))) {
             gang::add(variables, &place);

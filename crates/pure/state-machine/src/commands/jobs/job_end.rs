@@ -1,7 +1,7 @@
 //! The ends of jobs. It also decides whether a job ends with one of its tasks.
 
 use raftgrid_proto::v1::{JobPhase, JobRow, Phase, RoundPhase, TaskRow, TaskStatus};
-use raftgrid_proto::{outputs, sites};
+use raftgrid_proto::{outputs, trainers};
 
 use super::job_phase::{JobEnd, phase_name};
 use super::job_types::TRAIN;
@@ -37,13 +37,37 @@ pub(crate) fn end_job(
     stop_tasks(machine, job_sequence, &why, true)
 }
 
-/// Ends a job that has done its work. A training first waits for its outputs.
+/// Stops all trainers of a job that can't go on without its user, which frees their machines. The
+/// job pauses if it can, and fails otherwise.
+pub(crate) fn halt(
+    machine: &mut Machine<'_>,
+    job_sequence: u64,
+    reason: &str,
+) -> Result<(), Fault> {
+    let mut row = JobTable::get(machine, job_sequence)?;
+    if !may_pause(&row) {
+        return end_job(machine, job_sequence, JobPhase::JOB_FAILED, reason);
+    }
+    row.mut_job().phase = JobPhase::JOB_PAUSED;
+    row.mut_job().reason = cut(reason);
+    JobTable::put(machine, row);
+    stop_tasks(machine, job_sequence, "the job is paused", true)
+}
+
+/// A pipeline or sweep would wait for a paused job without a word.
+fn may_pause(row: &JobRow) -> bool {
+    let job = row.get_job();
+    job.rounds_committed > 0 && !has_final_model(job.phase) && row.parent_sequence == 0
+}
+
+/// Ends a job that has done its work. A training first waits for its outputs, and one with pinned
+/// shards for the ends of all its scripts.
 pub(crate) fn done(machine: &mut Machine<'_>, mut row: JobRow) -> Result<(), Fault> {
     let spec = row.get_job().get_spec();
     let trains = spec.field_type == TRAIN;
     let has_outputs =
         (trains || spec.has_gang()) && outputs::declared(spec.get_task()).next().is_some();
-    if !has_outputs {
+    if !has_outputs && !row.get_job().pins_shards {
         return complete(machine, row, Outputs::default());
     }
     if trains && row.open_tasks > 0 {
@@ -140,6 +164,9 @@ pub(crate) fn task_ended(machine: &mut Machine<'_>, task_row: &TaskRow) -> Resul
     if !task_row.get_task().train.is_empty() {
         machine.training_events.push(TrainingEvent::TaskEnded(task_row.sequence));
     }
+    if job_row.get_job().pins_shards {
+        return pinned_trainer_ended(machine, task_row, job_row);
+    }
     let spec = job_row.get_job().get_spec();
     let end = if spec.field_type == TRAIN {
         trainer_ended(machine, task_row, job_row)?
@@ -198,8 +225,9 @@ fn lacks_sites(machine: &Machine<'_>, job_row: &JobRow) -> Result<bool, Fault> {
     }
     let mut trainers = read::tasks_of_job(&machine.rows, job_row.sequence)?;
     trainers.retain(|row| !tables::is_over(row.get_task()));
+    let job = job_row.get_job();
     let has_trainer =
-        |shard: &u32| trainers.iter().any(|row| sites::may_compute(train, row.get_task(), *shard));
+        |shard: &u32| trainers.iter().any(|row| trainers::may_compute(job, row.get_task(), *shard));
     Ok((0..train.shards).filter(has_trainer).count()
         < RoundPolicy::from_job(job_row).minimum as usize)
 }
@@ -254,6 +282,36 @@ fn collect_outputs(
     Ok(())
 }
 
+/// The first script that ends makes the model final, and the last one completes the job. No other
+/// trainer can take over from one that fails.
+fn pinned_trainer_ended(
+    machine: &mut Machine<'_>,
+    task_row: &TaskRow,
+    mut job_row: JobRow,
+) -> Result<(), Fault> {
+    let task = task_row.get_task();
+    let job = job_row.mut_job();
+    if job.phase.is_over() || job.phase == JobPhase::JOB_PAUSED {
+        return Ok(());
+    }
+    if task.status != TaskStatus::COMPLETED {
+        let reason = format!("{} failed: {}", task.task_id, task.failure_reason);
+        return halt(machine, job_row.sequence, &reason);
+    }
+    if job.rounds_committed == 0 {
+        let reason = format!(
+            "{} ended before its first sync; loop over run.batches, or call run.sync",
+            task.task_id
+        );
+        return halt(machine, job_row.sequence, &reason);
+    }
+    if trainers::number(&task.task_id) == 0 {
+        job.result_json.clone_from(&task.result_data);
+    }
+    job.stopped = true;
+    done(machine, job_row)
+}
+
 /// Fails the job if the init task ended without an error and without a model, because the script
 /// makes none. If the other trainers can't give the missing contributions, it pauses the job, or
 /// fails one that has trained nothing. Otherwise they take over: the shards, and the first model
@@ -299,8 +357,7 @@ fn trainer_ended(
             return Ok(None);
         };
     let was_stopped = matches!(task.phase, Phase::PHASE_CANCELLED | Phase::PHASE_DEADLINE);
-    // A pipeline or sweep would wait for a paused job without a word.
-    if job.rounds_committed == 0 || was_stopped || job_row.parent_sequence != 0 {
+    if was_stopped || !may_pause(&job_row) {
         return Ok(Some(JobEnd::Failed(reason)));
     }
     job_row.mut_job().phase = JobPhase::JOB_PAUSED;

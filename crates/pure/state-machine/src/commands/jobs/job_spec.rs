@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use raftgrid_proto::groups::group_of;
+use raftgrid_proto::limits::ROUNDS_MAX;
 use raftgrid_proto::limits::{ID_BYTES_MAX, JOB_NAME_BYTES_MAX, TASK_DATA_BYTES_MAX};
 use raftgrid_proto::v1::{JobSpec, Outcome, TrainSpec};
 use serde::{Deserialize, Serialize};
@@ -18,7 +19,7 @@ use crate::commands::training::hyperparameters::{check_combine, check_optimizer}
 use crate::commands::training::origins::Origin;
 use crate::commands::training::{round_settings, sites};
 use crate::error::Fault;
-use crate::limits::{DAG_TASKS_MAX, NOTE_BYTES_MAX, ROUNDS_MAX, SHARDS_MAX, TRAINERS_MAX};
+use crate::limits::{DAG_TASKS_MAX, NOTE_BYTES_MAX, SHARDS_MAX, TRAINERS_MAX};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, refuse};

@@ -4,9 +4,11 @@
 //! Only attempts that completed count. The file of another one may be a part, or from an earlier
 //! round.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use raftgrid_proto::outputs::{artifact_of, artifacts_of, declared};
+use raftgrid_proto::trainers;
 use raftgrid_proto::v1::{Job, JobRow, TaskRow, TaskStatus};
 
 use crate::commands::artifacts::name_versions;
@@ -49,6 +51,10 @@ impl Outputs {
             tasks.retain(|row| row.get_task().revision > round.committed_position);
         }
         tasks.sort_by_key(|row| (is_trusted(job.get_job(), row), row.get_task().revision));
+        if job.get_job().pins_shards {
+            // The main shard comes last.
+            tasks.sort_by_key(|row| Reverse(trainers::number(&row.get_task().task_id)));
+        }
         let mut outputs = Self::default();
         for task in &tasks {
             outputs.add(rows, task)?;

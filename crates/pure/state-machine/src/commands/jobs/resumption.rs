@@ -7,7 +7,7 @@ use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
 use raftgrid_proto::outputs;
 use raftgrid_proto::v1::{
-    CommandReply, Job, JobChanges, JobPhase, JobRow, JobSpec, ResumeJob, TaskRow, TaskStatus,
+    CommandReply, Job, JobChanges, JobPhase, JobRow, JobSpec, Phase, ResumeJob, TaskRow, TaskStatus,
 };
 
 use super::job_phase::phase_name;
@@ -48,6 +48,7 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
     }
     let trains = old.get_spec().field_type == TRAIN;
     let has_ended = old.phase.is_over();
+    check_has_halted(machine, &row)?;
     if has_ended || has_changes {
         check_may_restart(&row)?;
         change_spec(machine, &mut row, changes)?;
@@ -85,6 +86,20 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
         restart_tasks(machine, &row, &old.get_spec().get_task().bundle_artifact)?;
     }
     Ok(CommandReply { id: old.job_id, ..machine.ok() })
+}
+
+/// A trainer that is still stopping wouldn't be replaced, and a pinned shard has no other.
+pub(super) fn check_has_halted(machine: &Machine<'_>, row: &JobRow) -> Result<(), Fault> {
+    let job = row.get_job();
+    let is_stopping = |row: &TaskRow| row.get_task().phase == Phase::PHASE_STOPPING;
+    let is_halted = job.pins_shards && job.phase == JobPhase::JOB_PAUSED;
+    if is_halted && read::tasks_of_job(&machine.rows, row.sequence)?.iter().any(is_stopping) {
+        let id = &job.job_id;
+        return Err(precondition(format!(
+            "tasks of job {id} are still stopping; try again in a moment"
+        )));
+    }
+    Ok(())
 }
 
 /// A training with all its rounds can be resumed only if it has ended before it had its outputs.

@@ -35,6 +35,7 @@ pub(crate) fn stop(machine: &mut Machine<'_>, command: &StopJob) -> Handled {
     if !job.has_model {
         return Err(precondition(format!("job {job_id} has no model yet; cancel it instead")));
     }
+    resumption::check_has_halted(machine, &row)?;
     if row.open_tasks == 0 && Outputs::of_job(&machine.rows, &row)?.missing(job).is_some() {
         resumption::restart_tasks(machine, &row, &job.get_spec().get_task().bundle_artifact)?;
         row = JobTable::get(machine, row.sequence)?;

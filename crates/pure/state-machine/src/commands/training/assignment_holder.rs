@@ -38,12 +38,16 @@ pub(crate) fn refusal(
 }
 
 /// Whether the attempt has a later step of the shard, which may need a replay of round `number`.
+/// The trainer of a pinned shard also replays after the last round.
 fn may_replay(
     rows: &dyn Rows,
     job_row: &JobRow,
     number: u64,
     attempt: &ShardAssignment,
 ) -> Result<bool, RowsError> {
+    if job_row.get_job().pins_shards {
+        return Ok(true);
+    }
     let open = job_row.get_job().rounds_committed;
     for later in (number + 1).max(open.saturating_sub(1))..=open {
         let last = views::previous_contribution(rows, job_row, later, attempt.shard)?;

@@ -5,23 +5,23 @@
 
 use raftgrid_proto::limits::{
     ID_BYTES_MAX, METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX, REPLAYED_ROUNDS_MAX,
-    SKETCH_BYTES_MAX,
+    SKETCH_BYTES_MAX, SYNC_MESSAGE_BYTES_MAX,
 };
-use raftgrid_proto::platforms;
 use raftgrid_proto::v1::{
     ArtifactRow, ArtifactState, CommandReply, CommitGradient, Comparisons, ContributionRow,
     Finding, FindingKind, JobPhase, JobRow, LedgerHead, Outcome, RefusedResult, RejectGradient,
     RoundPhase, RoundRow, ShardAssignment, StepResult, TaskRow,
 };
+use raftgrid_proto::{platforms, trainers};
 
 use super::rounds::{record_fingerprint, train_job};
 use super::trainers::trainer_of;
 use super::{
-    archive, assignment_holder, assignments, disputes, kept_rounds, offers, quarantine, rounds,
-    row_cursors, shard_states, sketches,
+    archive, assignment_holder, assignments, disputes, kept_rounds, offers, pinned_shards,
+    quarantine, rounds, row_cursors, shard_states, sketches,
 };
 use crate::commands::artifacts::{inline_artifacts, uploads};
-use crate::commands::jobs::job_end::end_job;
+use crate::commands::jobs::job_end::{end_job, halt};
 use crate::commands::jobs::job_phase;
 use crate::commands::lookup;
 use crate::error::{Fault, Handled};
@@ -69,10 +69,9 @@ impl Ledger {
 
     /// Returns why the attempt may not contribute to its shard, or `None` if it may.
     fn check_lease_holder(&self, machine: &Machine<'_>) -> Result<Option<String>, Fault> {
-        let train = self.job_row.get_job().get_spec().get_train();
         let shard = self.attempt.shard;
-        if !raftgrid_proto::sites::may_compute(train, self.task_row.get_task(), shard) {
-            return Ok(Some(format!("shard {shard} belongs to another site")));
+        if !trainers::may_compute(self.job_row.get_job(), self.task_row.get_task(), shard) {
+            return Ok(Some(format!("shard {shard} belongs to another site or trainer")));
         }
         Ok(assignment_holder::refusal(
             &machine.rows,
@@ -169,6 +168,7 @@ fn check(command: &CommitGradient) -> Result<(), Fault> {
     if description.replayed_rounds > REPLAYED_ROUNDS_MAX {
         return Err(invalid("replayed_rounds", format!("must be at most {REPLAYED_ROUNDS_MAX}")));
     }
+    check_bytes("sync_message", description.sync_message.len(), SYNC_MESSAGE_BYTES_MAX)?;
     check_bytes("sketch", description.sketch.len(), SKETCH_BYTES_MAX)?;
     check_bytes("shard_state_artifact", description.shard_state_artifact.len(), ID_BYTES_MAX)
 }
@@ -196,7 +196,8 @@ fn commit_at(machine: &mut Machine<'_>, command: &CommitGradient, place: Place) 
     let accepted = !contribution.digest.is_empty();
     let by_winner =
         accepted && contribution.task_id == command.task_id && contribution.epoch == command.epoch;
-    let adds_state = by_winner
+    let is_own = by_winner || is_state_of_pinned_shard(&job_row, &contribution, command);
+    let adds_state = is_own
         && contribution.digest == command.digest
         && trainer_of(machine, &job_row, &command.task_id, command.epoch).is_ok()
         && shard_states::add_later(
@@ -208,7 +209,7 @@ fn commit_at(machine: &mut Machine<'_>, command: &CommitGradient, place: Place) 
     if adds_state {
         job_row = JobTable::put_and_count(machine, job_row)?;
     }
-    if by_winner && contribution.digest == command.digest {
+    if is_own && contribution.digest == command.digest {
         // Usually a retry after a lost reply. It is valid even if the lease has ended since.
         job_row.mut_job().duplicates += u64::from(!adds_state);
         if raftgrid_base::mutant::on("retry_skips_rows") {
@@ -239,6 +240,17 @@ fn commit_at(machine: &mut Machine<'_>, command: &CommitGradient, place: Place) 
         return compare(machine, command, ledger);
     }
     accept_if_open(machine, command, ledger)
+}
+
+/// Whether any attempt of a pinned shard's trainer adds a state to the contribution. That is no
+/// further computation.
+fn is_state_of_pinned_shard(
+    job_row: &JobRow,
+    row: &ContributionRow,
+    command: &CommitGradient,
+) -> bool {
+    let has_state = !command.get_description().shard_state_artifact.is_empty();
+    job_row.get_job().pins_shards && row.task_id == command.task_id && has_state
 }
 
 /// Accepts the first gradient of a shard, unless it is too late for its round.
@@ -354,16 +366,24 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
     record_fingerprint(&mut ledger.job_row, &description.platform_fingerprint, &result);
     ledger.job_row.retained_bytes =
         ledger.job_row.retained_bytes.saturating_add(artifact.total_bytes);
+    count_accepted(machine, ledger)?;
+    let outcome = if is_offer { Outcome::OFFERED } else { Outcome::OK };
+    Ok(CommandReply { number: id, ..reply(outcome, machine.position) })
+}
+
+/// Counts a new contribution for its round, and writes the rows.
+fn count_accepted(machine: &mut Machine<'_>, mut ledger: Ledger) -> Result<(), Fault> {
+    let weight = f64::from_bits(ledger.contribution.get_description().weight_bits);
     quarantine::count_refusing_nodes(&mut ledger.job_row, &ledger.contribution);
     ledger.job_row.mut_job().accepted += 1;
     ledger.record_answer(machine)?;
     ledger.round.accepted += 1;
-    ledger.round.without_data += u32::from(f64::from_bits(description.weight_bits) == 0.0);
+    ledger.round.without_data += u32::from(weight == 0.0);
     rounds::seal_at_quorum(&ledger.job_row, &mut ledger.round, machine.now_ms());
     clear_failures(machine, &ledger.task_row)?;
-    ledger.write(machine);
-    let outcome = if is_offer { Outcome::OFFERED } else { Outcome::OK };
-    Ok(CommandReply { number: id, ..reply(outcome, machine.position) })
+    let pause = pinned_shards::beyond_limit(&ledger.job_row, &ledger.round);
+    let job_row = ledger.write(machine);
+    pause.map_or(Ok(()), |why| halt(machine, job_row.sequence, &why))
 }
 
 /// Gives all retries back to a trainer that makes progress again. The leader no longer suspects it
@@ -388,10 +408,9 @@ fn is_other_platform(job_row: &JobRow, fingerprint: &[u8]) -> bool {
     let is_reproducible =
         !train.private && RoundPolicy::from_job(job_row).check_deterministic().is_ok();
     // No other machine can compute the shard of a site.
-    let is_pinned = is_reproducible
-        && train.sites.is_empty()
-        && ["", platforms::SAME].contains(&train.platform.as_str());
-    is_pinned && !first.is_empty() && !fingerprint.is_empty() && first != fingerprint
+    let needs_one_platform =
+        is_reproducible && train.sites.is_empty() && train.platform == platforms::SAME;
+    needs_one_platform && !first.is_empty() && !fingerprint.is_empty() && first != fingerprint
 }
 
 /// Refuses a result from another kind of machine than the job's. Its node gets no more shards while
@@ -404,7 +423,7 @@ fn refuse_platform(
     let own = &command.get_description().platform_fingerprint;
     let why = format!(
         "this trainer differs from the job's first one in {}, so its bits may differ; use equal \
-         machines, or --platform any",
+         machines, or --platform mixed",
         rounds::fingerprint_difference(&ledger.job_row.platform_fingerprint, own),
     );
     let refused = ledger.refused(PLATFORM, &why, &command.digest);
@@ -438,7 +457,9 @@ fn compare(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledg
     let tolerance = ledger.job_row.get_job().get_spec().get_train().tolerance;
     let is_equal = ledger.contribution.digest == command.digest;
     let agrees = is_equal || sketches::is_tolerated(distance, tolerance);
-    if is_first && accepted.platform_fingerprint == description.platform_fingerprint {
+    let is_same_platform = accepted.platform_fingerprint == description.platform_fingerprint;
+    // A pinned shard has no other trainer for a third computation.
+    if is_first && is_same_platform && !ledger.job_row.get_job().pins_shards {
         vote(machine, command, &mut ledger, agrees)?;
     }
     if is_equal {
@@ -465,7 +486,15 @@ fn compare(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledg
         )
     };
     let position = ledger.contribution.position;
-    ledger.write(machine);
+    // Another kind of GPU draws other random numbers, so any distance is possible.
+    let pause = distance.filter(|_| !agrees && is_same_platform).and_then(|distance| {
+        pinned_shards::divergence(&ledger.job_row, &ledger.contribution, distance)
+    });
+    if pause.is_some() {
+        ledger.job_row.divergence_position = machine.position.get();
+    }
+    let job_row = ledger.write(machine);
+    pause.map_or(Ok(()), |why| halt(machine, job_row.sequence, &why))?;
     Ok(CommandReply { message, ..reply(Outcome::MISMATCH, position.into()) })
 }
 

@@ -16,7 +16,8 @@ use super::hyperparameters::{check_combine, check_optimizer};
 use super::rounds::{record_fingerprint, train_job};
 use super::trainers::trainer_of;
 use super::{
-    archive, curves, disputes, kept_rounds, offers, origins, round_times, rounds, skipped_steps,
+    archive, curves, disputes, kept_rounds, offers, origins, pinned_shards, round_times, rounds,
+    skipped_steps,
 };
 use crate::commands::access::group_quotas;
 use crate::commands::artifacts::artifact_deletion::{self, UPDATE_KIND};
@@ -30,7 +31,7 @@ use crate::limits::{CHAIN_CHECKPOINT_SIZES, UPDATE_PARTS_MAX};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition, refuse};
-use crate::round_policy::{BY_ABSENCE, BY_DEADLINE};
+use crate::round_policy::{BY_ABSENCE, BY_DEADLINE, RoundPolicy};
 use crate::tables::JobTable;
 use crate::text_limits::{check_bytes, check_digest, short_hex};
 
@@ -170,6 +171,10 @@ fn commit_first(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: J
     check_optimizer("optimizer", command.get_optimizer())?;
     check_combine("combine", command.get_combine())?;
     set_combine(&mut job_row, command)?;
+    if command.pins_shards {
+        pinned_shards::check(&job_row, command)?;
+        job_row.mut_job().pins_shards = true;
+    }
     let receipts = command.get_model_receipts();
     let model = commit_artifact(
         machine,
@@ -343,7 +348,7 @@ fn advance(
     job.optimizer_state_artifact = state.artifact_id.to_string();
     job.ledger_hash = round.chain_hash.clone();
     job.metrics_json = command.metrics_json.clone();
-    let is_last = command.version == job.get_spec().get_train().rounds;
+    let is_last = command.version == RoundPolicy::from_job(&job_row).rounds;
     disputes::end_if_old(&mut job_row);
     kept_rounds::add(machine, &mut job_row, contributions)?;
     let trimming = history::trim(

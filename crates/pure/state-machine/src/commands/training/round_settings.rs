@@ -3,7 +3,7 @@
 
 use raftgrid_proto::aggregators::{REPLICAS, WORKERS};
 use raftgrid_proto::limits::PROCESSES_MAX;
-use raftgrid_proto::platforms::{ANY, PORTABLE, SAME};
+use raftgrid_proto::platforms::{ANY, MIXED, PORTABLE, SAME};
 use raftgrid_proto::v1::TrainSpec;
 
 use crate::error::Fault;
@@ -26,8 +26,9 @@ pub(crate) fn check(train: &TrainSpec) -> Result<(), Fault> {
         let why = format!("must be {REPLICAS} or {WORKERS}, is \"{}\"", train.aggregators);
         return Err(invalid("spec.train.aggregators", why));
     }
-    if !["", SAME, PORTABLE, ANY].contains(&train.platform.as_str()) {
-        let why = format!("must be {SAME}, {PORTABLE} or {ANY}, is \"{}\"", train.platform);
+    if !["", MIXED, SAME, PORTABLE, ANY].contains(&train.platform.as_str()) {
+        let why =
+            format!("must be {MIXED}, {SAME}, {PORTABLE} or {ANY}, is \"{}\"", train.platform);
         return Err(invalid("spec.train.platform", why));
     }
     if train.private && train.aggregators == WORKERS {

@@ -117,10 +117,10 @@ pub(crate) fn record_fingerprint(job_row: &mut JobRow, fingerprint: &[u8], resul
     if job_row.platform_fingerprint.is_empty() {
         job_row.platform_fingerprint = fingerprint.to_vec();
     } else if job_row.platform_fingerprint != fingerprint
-        && job_row.platform_fingerprint_note.is_empty()
+        && job_row.get_job().platform_difference.is_empty()
     {
         let keys = fingerprint_difference(&job_row.platform_fingerprint, fingerprint);
-        job_row.platform_fingerprint_note =
+        job_row.mut_job().platform_difference =
             cut(&format!("{result} differs from the job's first result in {keys}"));
     }
 }

@@ -1,12 +1,12 @@
 //! Ties the trainers of a job to the sites that have its data.
 
 use raftgrid_proto::limits::ID_BYTES_MAX;
-use raftgrid_proto::sites;
 use raftgrid_proto::v1::{JobSpec, TaskSpec, TrainSpec};
+use raftgrid_proto::{sites, trainers};
 
 use crate::error::Fault;
 use crate::reply::invalid;
-use crate::text_limits::{check_name, parse_number};
+use crate::text_limits::check_name;
 
 /// Refuses a job in which a site would get no shard or no trainer.
 pub(crate) fn check(train: &TrainSpec) -> Result<(), Fault> {
@@ -22,7 +22,7 @@ pub(crate) fn check(train: &TrainSpec) -> Result<(), Fault> {
 
 /// Returns the spec of the trainer `JOB/trainer-N`.
 pub(crate) fn spec_of_trainer(job: &JobSpec, task_id: &str) -> TaskSpec {
-    let number = task_id.rsplit('-').next().and_then(parse_number).unwrap_or(0) as u32;
+    let number = trainers::number(task_id);
     let mut spec = job.get_task().clone();
     spec.constraints.extend(sites::of_index(job.get_train(), number).map(sites::constraint));
     spec

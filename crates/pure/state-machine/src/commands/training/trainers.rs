@@ -1,7 +1,7 @@
 //! TrainerReady and AssignShards: which trainer computes which shard of a round.
 
 use protobuf::SingularPtrField;
-use raftgrid_proto::sites;
+use raftgrid_proto::trainers::may_compute;
 use raftgrid_proto::v1::{
     AssignShards, AssignmentRow, ContributionRow, JobRow, RoundPhase, RoundRow, ShardAssignment,
     TaskRow, TrainerReady,
@@ -97,9 +97,9 @@ fn assign_one(
         return Err(invalid("assignments.shard", format!("must be below {shards}, is {shard}")));
     }
     let trainer = trainer_of(machine, job_row, &assignment.task_id, assignment.epoch)?;
-    if !sites::may_compute(job_row.get_job().get_spec().get_train(), trainer.get_task(), shard) {
+    if !may_compute(job_row.get_job(), trainer.get_task(), shard) {
         return Err(precondition(format!(
-            "shard {shard} belongs to another site than {}",
+            "shard {shard} belongs to another site or trainer than {}",
             assignment.task_id
         )));
     }

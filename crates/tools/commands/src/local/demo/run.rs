@@ -60,7 +60,7 @@ pub(crate) fn run(stage: &Stage<'_>, args: &Train, steps: Vec<Step>) -> Result<R
     let submitted = train::submit(stage.client, args, Output::Table)?;
     if submitted.existing {
         return Err(Failure::new(
-            format!("job {} exists already", args.name),
+            format!("job {} exists already", args.job_name()),
             "gridctl demo in another --dir",
         ));
     }
@@ -87,10 +87,10 @@ pub(crate) fn run(stage: &Stage<'_>, args: &Train, steps: Vec<Step>) -> Result<R
             ));
         }
     };
-    let report = Report::get(stage.client, &args.name, &acks_files(stage.directory), false)?;
+    let report = Report::get(stage.client, &args.job_name(), &acks_files(stage.directory), false)?;
     Ok(Record {
-        name: args.name.clone(),
-        workers: args.trainers,
+        name: args.job_name(),
+        workers: args.trainers.unwrap_or(args.shards),
         kills,
         all_ms: progress.all_ms,
         first_round_ms: progress.first_round_ms,

@@ -1,0 +1,135 @@
+//! Jobs whose script is a loop that only runs forward.
+
+use crate::common::*;
+use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
+
+const JOB: &str = "loop";
+
+/// A job with two shards.
+struct Training {
+    world: World,
+    epochs: [u64; 2],
+}
+
+impl Training {
+    fn submit(change: impl FnOnce(&mut TrainSpec)) -> (Self, Outcome) {
+        let mut world = World::with_nodes();
+        let mut spec = train_spec(JOB);
+        spec.mut_train().shards = 2;
+        spec.mut_train().trainers = 2;
+        spec.mut_train().rounds = 99;
+        change(spec.mut_train());
+        world.ok(submit_job(spec));
+        let epochs = [0, 1].map(|shard| world.assign(&trainer(JOB, shard), NODES[0]));
+        let artifact = world.begin(JOB, "model", "m0");
+        let Kind::commit_model(model) = model_0(JOB, epochs[0], artifact, "m0") else {
+            unreachable!()
+        };
+        let reply = world.run(Kind::commit_model(CommitModel { pins_shards: true, ..model }));
+        (Self { world, epochs }, reply.outcome)
+    }
+
+    fn after_one_round(limit: u64) -> Self {
+        let (mut training, _) = Self::submit(|train| train.rounds = limit);
+        training.send_all(0);
+        let model = training.world.next_model(JOB, 0);
+        training.world.ok(Kind::commit_model(model));
+        training
+    }
+
+    fn send(&mut self, round: u64, shard: u32, sketch: f32) -> Outcome {
+        let text = format!("{round} {shard} {sketch}");
+        let epoch = self.epochs[shard as usize];
+        let kind = gradient(JOB, round, shard, &trainer(JOB, shard), epoch, 0, &text);
+        let Kind::commit_gradient(mut commit) = kind else { unreachable!() };
+        commit.inline = text.into();
+        commit.mut_description().sketch = sketch.to_le_bytes().into();
+        self.world.run(Kind::commit_gradient(commit)).outcome
+    }
+
+    fn send_all(&mut self, round: u64) {
+        assert_eq!([0, 1].map(|shard| self.send(round, shard, 1.0)), [Outcome::OK; 2]);
+    }
+
+    fn end(&mut self, shard: u32, status: TaskStatus) {
+        self.world.ok(report(&trainer(JOB, shard), self.epochs[shard as usize], status, |it| {
+            it.exit_code = if status == TaskStatus::FAILED { 65 } else { 0 };
+            it.result_data = format!("{{\"shard\":{shard}}}");
+        }));
+    }
+
+    fn phase(&self) -> JobPhase {
+        self.world.job(JOB).phase
+    }
+}
+
+#[test]
+fn settings_with_which_a_shard_could_miss_a_round_are_refused() {
+    let changes: [fn(&mut TrainSpec); 3] =
+        [|it| it.shards = 3, |it| it.quorum = 1, |it| it.private = true];
+    for change in changes {
+        assert_eq!(Training::submit(change).1, Outcome::INVALID);
+    }
+}
+
+#[test]
+fn no_trainer_gets_the_shard_of_another() {
+    let Training { mut world, epochs } = Training::after_one_round(99);
+    let give =
+        |shard| assign_shards(JOB, 1, vec![lease(shard, &trainer(JOB, 0), epochs[0], false)]);
+    world.must(give(1), Outcome::PRECONDITION);
+    world.ok(give(0));
+}
+
+#[test]
+fn the_job_completes_with_its_last_script_and_has_the_main_result() {
+    for order in [[0, 1], [1, 0]] {
+        let mut training = Training::after_one_round(1);
+        training.end(order[0], TaskStatus::COMPLETED);
+        assert_eq!(training.phase(), JobPhase::JOB_STORING);
+        assert_eq!(training.send(1, order[1], 1.0), Outcome::STALE);
+        training.end(order[1], TaskStatus::COMPLETED);
+        assert_eq!(training.phase(), JobPhase::JOB_COMPLETED);
+        assert_eq!(training.world.job(JOB).result_json, r#"{"shard":0}"#);
+    }
+}
+
+#[test]
+fn a_limit_that_cuts_the_loop_short_pauses_the_job() {
+    let mut training = Training::after_one_round(1);
+    training.send_all(1);
+    assert_eq!(training.phase(), JobPhase::JOB_PAUSED);
+}
+
+#[test]
+fn a_failed_script_pauses_the_job_and_fails_it_after_the_last_round() {
+    let mut training = Training::after_one_round(99);
+    training.end(1, TaskStatus::FAILED);
+    assert_eq!(training.phase(), JobPhase::JOB_PAUSED);
+    assert_eq!(training.world.task(&trainer(JOB, 0)).phase, Phase::PHASE_STOPPING);
+
+    let mut training = Training::after_one_round(99);
+    training.end(1, TaskStatus::COMPLETED);
+    training.end(0, TaskStatus::FAILED);
+    assert_eq!(training.phase(), JobPhase::JOB_FAILED);
+}
+
+#[test]
+fn only_a_distant_replay_pauses_the_job_and_a_resume_accepts_it() {
+    let mut training = Training::after_one_round(99);
+    assert_eq!(training.send(0, 1, 1.001), Outcome::MISMATCH);
+    assert_eq!(training.phase(), JobPhase::JOB_RUNNING);
+    training.send(0, 1, 2.0);
+    assert_eq!(training.phase(), JobPhase::JOB_PAUSED);
+
+    let resume = Kind::resume_job(ResumeJob { job_id: JOB.into(), ..ResumeJob::default() });
+    training.world.must(resume.clone(), Outcome::PRECONDITION);
+    for shard in 0..2 {
+        training.world.ok(cancel(&trainer(JOB, shard), true));
+    }
+    training.world.ok(resume);
+    training.epochs[1] = training.world.assign(&trainer(JOB, 1), NODES[0]);
+    assert_eq!(training.send(0, 1, 2.0), Outcome::MISMATCH);
+    assert_eq!(training.phase(), JobPhase::JOB_RUNNING);
+    assert_eq!(training.world.audit(JOB).reproducible, "no");
+}
