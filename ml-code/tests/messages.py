@@ -1,9 +1,8 @@
 """Converts messages back to the settings from which they were made."""
 
-from raftgrid.optimizer import Average
 from raftgrid._aggregation.round_rule import RoundRule
 from raftgrid.combine import Combine
-from raftgrid.optimizer import SGD, Adam, AdamW, DiLoCo, FedAdam, FedAvg, FedAvgM
+from raftgrid.optimizer import SGD, Adam, AdamW, Average, DiLoCo, FedAdam, FedAvg, FedAvgM
 from raftgrid.schedule import Constant, Cosine, Linear, StepDecay
 
 

@@ -17,7 +17,8 @@ number of workers and the order of gradients don't change a bit of it. For that,
 return the same bytes for the same arguments. Each step seeds the global generators of `random`,
 NumPy and PyTorch. Seed your own from `step.seed`.
 
-`Client` submits jobs, and `Executor` runs calls of functions on a cluster.
+`Run` keeps a PyTorch loop as it is. `Client` submits jobs, and `Executor` runs calls of functions
+on a cluster.
 """
 
 from typing import TYPE_CHECKING, Any
@@ -31,6 +32,7 @@ from .errors import (
     RaftgridError,
     Refused,
     RemoteError,
+    ScriptRefused,
     TensorFileError,
     TransferError,
     Unavailable,
@@ -45,6 +47,7 @@ if TYPE_CHECKING:
     from .executor._executor import Executor
     from .job import Job, Outcome, PushResult, Step, init
     from .optimizer import SGD, Adam, AdamW, DiLoCo, FedAdam, FedAvg, FedAvgM
+    from .pytorch import Run as Run
     from .seeds import shard_seed
 
 __version__ = "0.1.0"
@@ -68,6 +71,7 @@ _MODULES = {
     "Median": "combine",
     "Outcome": "job",
     "PushResult": "job",
+    "Run": "pytorch",
     "SGD": "optimizer",
     "Step": "job",
     "TrimmedMean": "combine",
@@ -89,7 +93,7 @@ def __getattr__(name: str) -> Any:
     return value
 
 
-# Without DataParallel and split, so that `import *` doesn't need PyTorch.
+# Without Run, so that `import *` doesn't need PyTorch.
 __all__ = [
     "SGD",
     "AccessDenied",
@@ -116,6 +120,7 @@ __all__ = [
     "RaftgridError",
     "Refused",
     "RemoteError",
+    "ScriptRefused",
     "Step",
     "TensorFileError",
     "TransferError",

@@ -23,6 +23,11 @@ class TensorFileError(RaftgridError, ValueError):
     """Arrays can't be stored in a file, or a file can't be read. The message names the tensor."""
 
 
+class ScriptRefused(RaftgridError):
+    """The script can't train as it is written, and no retry helps. The message says what to
+    change."""
+
+
 class TransferError(RaftgridError):
     """The checksum, length or digest of a download was wrong several times in a row."""
 

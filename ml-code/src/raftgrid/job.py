@@ -12,17 +12,19 @@ from ._aggregation.round_rule import RoundRule
 from ._client import artifacts
 from ._client.control_plane import client_from_environment
 from ._common.limits import SHOULD_STOP_CACHE_S
+from ._generated.wire_limits import ROUNDS_MAX
 from ._tensors.tensor_file import Params
 from ._trainer.assignment import Assignment
 from ._trainer.assignments import assignments
 from ._trainer.backend import Backend, JobInfo, Outcome, PushResult
+from ._trainer.folder_backend import FolderBackend
 from ._trainer.local_backend import LocalBackend
 from ._trainer.reports import result_json
 from ._trainer.trainer import Trainer
 from ._trainer.workerd_backend import WorkerdBackend, parse_config
 from .checkpoint import Checkpoints, ClusterStore, FolderStore
 from .combine import Combination
-from .errors import RaftgridError
+from .errors import RaftgridError, ScriptRefused
 from .kv import Keys
 from .optimizer import SGD, Optimizer
 from .schedule import Schedule
@@ -259,6 +261,10 @@ class Job:
             LeaseLost: the task has ended, or belongs to another attempt.
             RaftgridError: the job has failed, or a step was neither pushed nor skipped.
         """
+        if self.num_rounds == ROUNDS_MAX:
+            why = "job.rounds() ends after the job's rounds, and this job has none: add --rounds N"
+            self._backend.report_refusal(why)
+            raise ScriptRefused(why)
         try:
             for assignment in assignments(self._trainer):
                 if self._last_round is not None and assignment.info.round > self._last_round:
@@ -359,20 +365,20 @@ def init(
         AccessDenied: the worker doesn't know this process.
         RaftgridError: an argument or a variable is invalid, or this process is a fork.
     """
-    address = os.environ.get("RAFTGRID_TASK_API", "")
-    if address:
-        job = Job(WorkerdBackend(address, os.environ.get("RAFTGRID_TOKEN", "")))
-        if job.num_shards and os.environ.get("RAFTGRID_PLATFORM") == "portable":
-            job.log(
-                "the job is portable, so it uses one thread and slower kernels: "
-                "PyTorch may take 3 times as long"
-            )
-        if job.num_shards and os.environ.get("CUDA_VISIBLE_DEVICES") == "":
-            job.log(
-                "this trainer has asked for no GPU, so it sees none: "
-                "use --gpus 1, or gpus = 1 in [task]"
-            )
-        return job
+    return Job(connect(rounds, num_shards, seed))
+
+
+def connect(
+    rounds: Optional[int] = None, num_shards: Optional[int] = None, seed: Optional[int] = None
+) -> Backend:
+    """Returns the backend of this process. See `init`."""
+    if address := os.environ.get("RAFTGRID_TASK_API", ""):
+        backend = WorkerdBackend(address, os.environ.get("RAFTGRID_TOKEN", ""))
+        if backend.info.num_shards:
+            _print_limits_of_trainer()
+        return backend
+    if folder := os.environ.get("RAFTGRID_JOB_FOLDER", ""):
+        return FolderBackend(Path(folder), _setting("RAFTGRID_JOB_SHARD", None, 0, minimum=0))
     info = JobInfo(
         job_id="local",
         task_id="local",
@@ -383,7 +389,22 @@ def init(
         node_id="local",
         config=parse_config(os.environ.get("RAFTGRID_CONFIG", "")),
     )
-    return Job(LocalBackend(info))
+    return LocalBackend(info)
+
+
+def _print_limits_of_trainer() -> None:
+    if os.environ.get("RAFTGRID_PLATFORM") == "portable":
+        print(
+            "the job is portable, so it uses one thread and slower kernels: "
+            "PyTorch may take 3 times as long",
+            flush=True,
+        )
+    if os.environ.get("CUDA_VISIBLE_DEVICES") == "":
+        print(
+            "this trainer has asked for no GPU, so it sees none: "
+            "use --gpus 1, or gpus = 1 in [task]",
+            flush=True,
+        )
 
 
 def _setting(name: str, argument: Optional[int], default: int, minimum: int) -> int:

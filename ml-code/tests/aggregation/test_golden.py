@@ -95,8 +95,6 @@ def test_golden_files_are_canonical():
         assert tensor_file.to_bytes(tensor_file.from_bytes(data)) == data
 
 
-
-
 def test_metrics_and_seeds():
     metrics = GOLDEN["metrics"]
     means = weighted_mean.mean_metrics(

@@ -10,14 +10,13 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from raftgrid.optimizer import Average
 from raftgrid._aggregation import round_rule, weighted_mean
 from raftgrid._aggregation.combinations import combine
 from raftgrid._aggregation.optimizer_step import server_step
 from raftgrid._common.portable_math import cos, power
 from raftgrid._tensors import gradient_encoding, tensor_file
 from raftgrid.combine import Combine
-from raftgrid.optimizer import SGD, Adam, AdamW, DiLoCo, FedAdam, FedAvg, FedAvgM
+from raftgrid.optimizer import SGD, Adam, AdamW, Average, DiLoCo, FedAdam, FedAvg, FedAvgM
 from raftgrid.schedule import Constant, Cosine, Linear, StepDecay
 
 GOLDEN = json.loads(

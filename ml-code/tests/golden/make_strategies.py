@@ -232,8 +232,6 @@ def with_changes(gradients: dict, shard: int) -> dict:
     return {**kept, **{f"{name}/change": array for name, array in changed.items()}}
 
 
-
-
 def as_another_writer(data: bytes) -> bytes:
     """Returns a file that only a reader knows: `b1` is a quantized change, and has the lowest code.
     With 4 bits, its unused nibble isn't 0."""

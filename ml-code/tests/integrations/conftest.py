@@ -1,4 +1,4 @@
-"""Fixtures for Flower apps."""
+"""Fixtures for Flower apps and for PyTorch scripts."""
 
 import pytest
 
@@ -13,3 +13,10 @@ def marks(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "site"))
     monkeypatch.setenv("FLOWER_MARKS", str(tmp_path))
     return tmp_path
+
+
+@pytest.fixture
+def jobs(tmp_path):
+    from forked_jobs import Jobs
+
+    return Jobs(tmp_path)

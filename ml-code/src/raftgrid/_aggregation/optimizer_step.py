@@ -17,7 +17,6 @@ from .._common.portable_math import power
 from .._tensors.tensor_file import Params, canonical_names
 from ..errors import RaftgridError
 from ..optimizer import SGD, Adam, AdamW, Average, DiLoCo, FedAdam, FedAvg, Optimizer
-from .combinations import l2_norm
 
 MOMENTUM_PREFIX = "momentum/"
 FIRST_MOMENT_PREFIX = "first_moment/"
@@ -79,7 +78,7 @@ def server_step(
                 p = g
             elif is_adam:
                 p, slots = _adam(
-own,
+                    own,
                     p,
                     g,
                     slots,
@@ -109,9 +108,7 @@ def _settings_of(optimizer: Optimizer) -> _Settings:
         )
     if isinstance(optimizer, (Average, FedAvg)):
         return _Settings(1.0)
-    return _Settings(
-        optimizer.lr, beta1=optimizer.momentum, nesterov=isinstance(optimizer, DiLoCo)
-    )
+    return _Settings(optimizer.lr, beta1=optimizer.momentum, nesterov=isinstance(optimizer, DiLoCo))
 
 
 def _slots_of(optimizer: Optimizer, own: _Settings) -> Dict[str, float]:
@@ -120,8 +117,6 @@ def _slots_of(optimizer: Optimizer, own: _Settings) -> Dict[str, float]:
         second = own.eps * own.eps if isinstance(optimizer, FedAdam) else 0.0
         return {FIRST_MOMENT_PREFIX: 0.0, SECOND_MOMENT_PREFIX: second}
     return {MOMENTUM_PREFIX: 0.0} if own.beta1 else {}
-
-
 
 
 def _sgd(settings: _Settings, p: np.ndarray, g: np.ndarray, slots: List[np.ndarray]) -> _Result:
@@ -165,6 +160,6 @@ def _moments(
 ) -> Tuple[np.ndarray, np.ndarray]:
     T = g.dtype.type
     (m, v) = slots
-    return T(settings.beta1) * m + T(1.0 - settings.beta1) * g, T(settings.beta2) * v + T(1.0 - settings.beta2) * (
-        g * g
-    )
+    return T(settings.beta1) * m + T(1.0 - settings.beta1) * g, T(settings.beta2) * v + T(
+        1.0 - settings.beta2
+    ) * (g * g)

@@ -40,6 +40,8 @@ class RoundRule:
     combine: Optional[Combine] = None
     """None: the combination of the job, or the weighted mean without a cluster."""
     update_bits: int = 0
+    pins_shards: bool = False
+    """Trainer i computes only shard i, and the job ends with its script."""
 
     def __post_init__(self) -> None:
         if isinstance(self.optimizer, type) and issubclass(self.optimizer, get_args(Optimizer)):

@@ -52,6 +52,14 @@ KEY_WATCH_S = 5.0
 """How long one watch of a key lasts. After it, the key is read again, maybe from another
 replica."""
 
+PROBLEM_CHARACTERS_MAX = 2048
+"""Length of what a trainer reports about its script."""
+SKETCHED_VALUES = 4096
+"""About so many values of each tensor measure how far a replay is from the accepted step."""
+SAMPLED_ROWS = 8
+"""Rows of a data set that the trainers compare."""
+CARRIED_MODELS_MAX = 4
+"""Models that a loop's state holds for syncs that the cluster can no longer replay."""
 NEGLIGIBLE_WEIGHT = 1e-30
 """The weight of a step without a gradient. It doesn't count beside another one. A round in which
 all weights are 0 fails."""

@@ -11,7 +11,7 @@ from typing import Any, Container, Dict, Iterator, NamedTuple, Optional, Set, Tu
 from weakref import WeakKeyDictionary
 
 from .._common.limits import FROZEN_COPY_BYTES_MAX, FROZEN_SAMPLES
-from ..errors import RaftgridError, TensorFileError
+from ..errors import ScriptRefused, TensorFileError
 from . import adapter, gpu_copies, tensor_file, torch_module
 from .nested_values import DTYPES
 
@@ -54,9 +54,9 @@ class Description(NamedTuple):
         return f"{job_id}/trainer-0/frozen/{self.frozen[:32]}"
 
     def check_equals(self, own: Optional["Description"]) -> None:
-        """Raises RaftgridError unless this description of a job's model fits that of the script."""
+        """Raises ScriptRefused unless this description of a job's model fits that of the script."""
         if own is None or own.frozen != self.frozen:
-            raise RaftgridError(
+            raise ScriptRefused(
                 f"the job's model needs frozen tensors with SHA-256 {self.frozen[:16]}, but this "
                 f"process has {own.frozen[:16] if own else 'none'}: freeze the same layers in "
                 "every process, and load them from the same file or make them from job.seed; "
@@ -64,7 +64,7 @@ class Description(NamedTuple):
             )
         setting = adapter.difference(self.adapter_config or {}, own.adapter_config or {})
         if setting is not None:
-            raise RaftgridError(
+            raise ScriptRefused(
                 f"the adapter's `{setting}` differs from that of the job's model: "
                 "use the same config"
             )
@@ -193,7 +193,7 @@ class Guard:
     def check(
         self, module: Any, model: Container[str], expected: str, reads_all: bool = False
     ) -> Tensors:
-        """Returns the frozen tensors of a module. Raises RaftgridError unless they have the
+        """Returns the frozen tensors of a module. Raises ScriptRefused unless they have the
         expected SHA-256.
 
         model: the names of the model's tensors.
@@ -206,7 +206,7 @@ class Guard:
         if known is None or known.sha256 != expected:
             if self.sha256(module, tensors) == expected:
                 return tensors
-            raise RaftgridError(
+            raise ScriptRefused(
                 "the frozen tensors of the module aren't those of the job's model, "
                 "and loading doesn't replace them: "
                 "use the module that init_model got, or one with the same frozen tensors"
@@ -218,14 +218,14 @@ class Guard:
             self._hashed[module] = known._replace(marks=marks)
             return tensors
         which = f"frozen tensor `{changed[0]}`" if changed else "a frozen tensor"
-        raise RaftgridError(f"{which} has changed, but the job's model doesn't have it: {_DECLARE}")
+        raise ScriptRefused(f"{which} has changed, but the job's model doesn't have it: {_DECLARE}")
 
 
 def check_not_trained(tensors: Tensors) -> None:
-    """Raises RaftgridError if the script has unfrozen one of them."""
+    """Raises ScriptRefused if the script has unfrozen one of them."""
     for name, tensor in tensors.items():
         if tensor.requires_grad or tensor.grad is not None:
-            raise RaftgridError(
+            raise ScriptRefused(
                 f"parameter `{name}` was frozen at the start, so the job can't train it: {_DECLARE}"
             )
 

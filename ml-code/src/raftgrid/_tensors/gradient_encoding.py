@@ -49,8 +49,6 @@ def changes(model: Mapping[str, np.ndarray], data: bytes) -> Set[str]:
     return set(model).difference(_raw_tensors(data))
 
 
-
-
 def encode(params: Mapping[str, np.ndarray], encoding: str) -> bytes:
     """Returns a file with the float32 arrays in `encoding`: "F16", "BF16", "I8" or "I4". float64
     arrays stay the same, and changes aren't quantized.

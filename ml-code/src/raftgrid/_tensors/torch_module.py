@@ -16,7 +16,7 @@ only rank 0 gets the values of these tensors.
 from __future__ import annotations
 
 import warnings
-from typing import Any, Container, Dict, Mapping, NamedTuple, Optional, Set
+from typing import Any, Container, Dict, Mapping, Optional, Set
 
 import numpy as np
 
@@ -30,8 +30,6 @@ _CHECKPOINTED = "_checkpoint_wrapped_module."
 
 # `fill` only reads the arrays of a model.
 warnings.filterwarnings("ignore", "The given NumPy array is not writable", module=__name__)
-
-
 
 
 def values(
@@ -189,7 +187,7 @@ def buffers(module: Any, frozen: Container[str] = ()) -> Dict[str, Any]:
 def unwrapped(module: Any) -> Any:
     """Returns the module inside of `torch.compile` and DistributedDataParallel."""
     word = _wrapped_name(module)
-    return unwrapped(module._modules[word]) if word else module
+    return unwrapped(dict(module.named_children())[word]) if word else module
 
 
 def _wrapped_name(module: Any) -> str:
@@ -201,7 +199,7 @@ def _wrapped_name(module: Any) -> str:
         "module"
         if isinstance(module, parallel)
         else "_orig_mod"
-        if "_orig_mod" in module._modules
+        if "_orig_mod" in dict(module.named_children())
         else ""
     )
 

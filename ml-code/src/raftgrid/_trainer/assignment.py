@@ -211,9 +211,7 @@ class Assignment:
         result = trainer.backend.push(
             info,
             file,
-            GradientInfo(
-                weight, metrics, stored, rows, compute_s, self._sketch, self.is_skipped
-            ),
+            GradientInfo(weight, metrics, stored, rows, compute_s, self._sketch, self.is_skipped),
         )
         with trainer.states.keeping:
             if result.outcome is Outcome.OFFERED or stored.replayed_rounds:

@@ -87,6 +87,10 @@ class StepInfo(NamedTuple):
     """The shard's steps since its state was stored, the oldest first."""
     gradient_digest: bytes = b""
     """For a step of `replay`: SHA-256 of its accepted gradient."""
+    sync_messages: Tuple[bytes, ...] = ()
+    """With pinned shards: the message of each shard in the round before."""
+    is_after_end: bool = False
+    """With pinned shards: the job has ended before this step, so its model is the final one."""
 
     def __str__(self) -> str:
         return f"Step(round={self.round}, shard={self.shard}/{self.num_shards})"
@@ -101,8 +105,6 @@ class StoredState(NamedTuple):
     """It must then replay the shard's steps of this many rounds."""
 
 
-
-
 class GradientInfo(NamedTuple):
     """What the ledger records about a gradient."""
 
@@ -114,6 +116,7 @@ class GradientInfo(NamedTuple):
     sketch: bytes = b""
     is_skipped: bool = False
     """The step's gradient wasn't finite, so the file changes nothing."""
+    sync_message: bytes = b""
 
 
 class Backend(Protocol):
@@ -163,10 +166,17 @@ class Backend(Protocol):
     def final_version(self) -> Optional[int]:
         """Returns the version of the last model, or None for the newest."""
 
-
-
     def stop(self) -> None:
         """Completes the job with its newest model."""
+
+    def report_refusal(self, reason: str) -> None:
+        """Pauses the job, or fails one that has no round yet. All its trainers are stopped."""
+
+    def report_nondeterministic(self, operation: str) -> None:
+        """Records that the script needs an operation without a deterministic kernel."""
+
+    def is_paused(self) -> bool:
+        """Returns whether the job waits for its user."""
 
     def should_stop(self) -> bool:
         """Returns whether the task is cancelled or its worker drains."""

@@ -13,6 +13,8 @@ from typing import Any, Dict
 import numpy as np
 
 _THREADS = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS")
+_OF_PROCESSOR = ("blas", "simd", "threads", "vendor")
+"""Keys that don't count if a GPU computes the gradients."""
 _SWITCHES = (
     "OPENBLAS_CORETYPE",
     "MKL_CBWR",
@@ -25,43 +27,28 @@ _SWITCHES = (
 @lru_cache(maxsize=None)
 def platform_fingerprint() -> bytes:
     """Returns a JSON object with sorted keys: architecture, BLAS, threads, variables, versions, the
-    processor features that NumPy uses, and the GPU if PyTorch uses one."""
+    processor features that NumPy uses. If PyTorch uses a GPU, that replaces the processor."""
     config = _config()
     found: Dict[str, Any] = {
         "arch": platform.machine(),
         "blas": _blas(config),
         "bundle": os.environ.get("RAFTGRID_BUNDLE", ""),
         "numpy": np.__version__,
-        "python": platform.python_version(),
+        "python": ".".join(platform.python_version_tuple()[:2]),
         "simd": sorted(config.get("SIMD Extensions", {}).get("found", [])),
         "switches": {name: os.environ[name] for name in _SWITCHES if name in os.environ},
         "threads": {name: os.environ[name] for name in _THREADS if name in os.environ}
         or {"cores": _cores()},
         # MKL chooses other kernels for processors of other makers.
         "vendor": _first_match("/proc/cpuinfo", r"vendor_id\s*: (\S+)"),
-        **_gpu(sys.modules.get("torch")),
     }
+    if gpu := _gpu(sys.modules.get("torch")):
+        found = {key: found[key] for key in found if key not in _OF_PROCESSOR} | gpu
     # The version of a package matters only if the script uses it.
     for name in ("torch", "jax", "jaxlib"):
         if name in sys.modules:
             found[name] = str(getattr(sys.modules[name], "__version__", ""))
     return json.dumps(found, sort_keys=True, separators=(",", ":")).encode()
-
-
-def use_deterministic_kernels() -> None:
-    """Makes PyTorch choose kernels with a fixed order of their sums, if the script uses it. It
-    warns of an operation that has none."""
-    torch = sys.modules.get("torch")
-    if (
-        not hasattr(torch, "set_deterministic_debug_mode")
-        or os.environ.get("RAFTGRID_PLATFORM") == "any"
-    ):
-        return
-    assert torch is not None
-    torch.backends.cudnn.benchmark = False  # it chooses by time
-    if not torch.are_deterministic_algorithms_enabled():
-        torch.set_deterministic_debug_mode("warn")
-        torch.utils.deterministic.fill_uninitialized_memory = False
 
 
 def _gpu(torch: Any) -> Dict[str, str]:

@@ -13,7 +13,7 @@ from typing import Any, Callable, List, Mapping, Sequence, TypeVar
 
 import numpy as np
 
-from ..errors import RaftgridError
+from ..errors import ScriptRefused
 from .snapshot import Snapshot
 
 T = TypeVar("T")
@@ -55,11 +55,11 @@ class Island:
 
         if self._group is None:
             if int(os.environ.get("WORLD_SIZE", self.size)) != self.size:
-                raise RaftgridError(
+                raise ScriptRefused(
                     "the ranks of a trainer must run on one machine: start one trainer on each"
                 )
             if not torch.distributed.is_initialized():
-                torch.distributed.init_process_group("gloo")
+                torch.distributed.init_process_group()
             self._group = torch.distributed.new_group(backend="gloo", timeout=_WAIT_MAX)
             if self.size > 2:
                 # DDP makes new buckets after the first iteration of a process. The place of a value
@@ -69,7 +69,7 @@ class Island:
         return self._group
 
     def check_equal(self, what: str, arrays: Mapping[str, np.ndarray]) -> None:
-        """Raises RaftgridError if the ranks have other values, because only those of rank 0 count.
+        """Raises ScriptRefused if the ranks have other values, because only those of rank 0 count.
         It compares a sample of each array."""
         if self.size == 1:
             return
@@ -79,7 +79,7 @@ class Island:
         )
         for name in sorted(set().union(*samples)):
             if len({sample.get(name) for sample in samples}) > 1:
-                raise RaftgridError(
+                raise ScriptRefused(
                     f"the ranks of this trainer have different {what} for `{name}`: "
                     "wrap the model in DistributedDataParallel, or shard its root with fully_shard"
                 )

@@ -6,9 +6,7 @@ cluster. It stores nothing on disk.
 
 from __future__ import annotations
 
-import dataclasses
 import hashlib
-import itertools
 from typing import Dict, List, NamedTuple, Optional, Tuple
 
 from .._aggregation import weighted_mean
@@ -49,7 +47,6 @@ class LocalBackend:
         self._rejection = ""
         self._skipping_rounds = 0
         self._is_stopped = False
-
 
     def init_model(self, file: tensor_file.File, rule: RoundRule) -> PushResult:
         data = bytes(file)
@@ -195,10 +192,17 @@ class LocalBackend:
     def final_version(self) -> Optional[int]:
         return None
 
-
-
     def stop(self) -> None:
         self._is_stopped = True
+
+    def report_refusal(self, reason: str) -> None:
+        return None
+
+    def report_nondeterministic(self, operation: str) -> None:
+        return None
+
+    def is_paused(self) -> bool:
+        return False
 
     def should_stop(self) -> bool:
         return False

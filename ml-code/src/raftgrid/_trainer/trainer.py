@@ -17,14 +17,14 @@ from .._common.limits import REJECTED_STEPS_KEPT
 from .._tensors import adapter, frozen, pytree, tensor_file, torch_module
 from .._tensors.frozen import Description, FrozenFile
 from .._tensors.tensor_file import Buffer, File, Params
-from ..errors import RaftgridError
+from ..errors import RaftgridError, ScriptRefused
 from ..optimizer import DiLoCo, FedAdam, FedAvg, FedAvgM
 from . import memory
 from .backend import Backend, Outcome, PushResult, StepInfo
 from .drain import Drain
-from .fingerprint import use_deterministic_kernels
 from .held_states import HeldStates
 from .island import Island
+from .kernels import use_deterministic_kernels
 from .local_backend import LocalBackend
 from .snapshot import Snapshot
 
@@ -70,7 +70,7 @@ class Trainer:
     ) -> PushResult:
         """See `Job.init_model`."""
         if not self.is_private:
-            use_deterministic_kernels()
+            use_deterministic_kernels(None if self.is_local else self.backend)
         self._expects_deltas = isinstance(rule.optimizer, (FedAvg, FedAvgM, FedAdam, DiLoCo))
         tensors: frozen.Tensors = {}
         if pytree.is_module(params):
@@ -118,7 +118,7 @@ class Trainer:
             store()  # the other trainers wait for model 0, so they find the artifact
         result = self.backend.init_model(file, rule)
         if result.outcome is Outcome.REJECTED:
-            raise RaftgridError(f"the model was rejected: {result.reason}")
+            raise ScriptRefused(f"the model was rejected: {result.reason}")
         if own is not None and not result.ok:
             self.model(None, b"")  # compares the descriptions
         if result.ok or self._description is not None:
@@ -157,7 +157,7 @@ class Trainer:
     def _describe(self, module: Any, tensors: frozen.Tensors) -> Description:
         parameters = torch_module.parameters(module, tensors)
         if not parameters:
-            raise RaftgridError(
+            raise ScriptRefused(
                 "all parameters are frozen: unfreeze some, or pass them as trained_later"
             )
         trained = {**parameters, **torch_module.buffers(module, tensors)}
@@ -248,7 +248,7 @@ class Trainer:
             return
         why = "the script uses Opacus, but the job's seed gives away its noise and its batches"
         if not self.is_local:
-            raise RaftgridError(
+            raise ScriptRefused(
                 f"{why}: submit the job with --private, or with private = true in [train]"
             )
         self._warned_of_public_noise = True

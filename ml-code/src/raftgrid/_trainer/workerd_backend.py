@@ -33,17 +33,19 @@ from .._common.limits import (
     NEXT_SHARDS_WAIT_MS,
     OFFERED_STEPS_S,
     ONE_CHUNK_BYTES_MAX,
+    PROBLEM_CHARACTERS_MAX,
     RETRY_FIRST_S,
     RETRY_MAX_S,
     STREAM_BYTES_PER_S_MIN,
     STREAM_TIMEOUT_S,
     UNARY_TIMEOUT_S,
 )
+from .._common.redaction import TASK_SECRETS
 from .._common.services import Service
 from .._generated import ml_pb2, types_pb2, workerd_pb2
 from .._generated.wire_limits import CHUNK_BYTES_MAX, MESSAGE_BYTES_MAX, MODEL_BYTES_MAX
 from .._tensors.tensor_file import Buffer, File
-from ..errors import LeaseLost, RaftgridError, TransferError
+from ..errors import LeaseLost, RaftgridError, ScriptRefused, TransferError
 from . import sealed_files
 from .backend import GradientInfo, JobInfo, Outcome, PushResult, StepInfo
 from .data_rows import RowSpan
@@ -117,6 +119,7 @@ class WorkerdBackend:
         self._optimizer: Optional[ml_pb2.Optimizer] = None
         """That of the job, if it had one when this attempt began."""
         self._should_stop = False
+        self._pins_shards = False
         self._replicas: Optional[Client] = None
         # Whether models can arrive as sealed files, and whether gradients can be sent as such.
         self._opens_files = sealed_files.available()
@@ -147,10 +150,18 @@ class WorkerdBackend:
 
     def init_model(self, file: File, rule: RoundRule) -> PushResult:
         first: Dict[str, Any] = dict(
-            optimizer=rule.optimizer_message(), platform_fingerprint=platform_fingerprint()
+            optimizer=rule.optimizer_message(),
+            platform_fingerprint=platform_fingerprint(),
+            pins_shards=rule.pins_shards,
         )
+        self._pins_shards = rule.pins_shards
         if self._optimizer is not None and self._optimizer != first["optimizer"]:
             # The script of a resumed job may have changed.
+            if "average" in (self._optimizer.algorithm, first["optimizer"].algorithm):
+                raise ScriptRefused(
+                    "a job can't change between the mean of models and an outer optimizer: "
+                    "keep `outer` and `bits` as they were, or submit a new job"
+                )
             _log.warning(
                 "the job keeps its optimizer and schedule (%s), "
                 "and ignores those of the script (%s)",
@@ -178,6 +189,13 @@ class WorkerdBackend:
     def next_step(self) -> Optional[StepInfo]:
         while not self._steps:
             response = self._next_shards()
+            if response.has_model and response.pins_shards != self._pins_shards:
+                raise ScriptRefused(
+                    "only a job whose first model came from raftgrid.Run can use it, and it must: "
+                    "submit a new job, without initial_model"
+                )
+            if response.HasField("step_after_end"):
+                return _step_info(response.step_after_end)._replace(is_after_end=True)
             self._steps.extend(_step_info(step) for step in response.steps)
             if self._steps:
                 self._small_model = response.model
@@ -202,11 +220,11 @@ class WorkerdBackend:
             return early[1]
         return self._ask_for_steps(NEXT_SHARDS_WAIT_MS)
 
-    def _ask_for_steps(self, wait_ms: int, stop: bool = False) -> ml_pb2.NextShardsResponse:
+    def _ask_for_steps(self, wait_ms: int, **fields: Any) -> ml_pb2.NextShardsResponse:
         job_id = self.info.job_id
         task_id = self.info.task_id
         request = ml_pb2.NextShardsRequest(
-            job_id=job_id, task_id=task_id, wait_ms=wait_ms, stop=stop
+            job_id=job_id, task_id=task_id, wait_ms=wait_ms, **fields
         )
         timeout = wait_ms / 1000 + UNARY_TIMEOUT_S
         return self._call(
@@ -291,6 +309,7 @@ class WorkerdBackend:
             offered_digest=digest,
             shard_state_artifact=state,
             sketch=sketch,
+            platform_fingerprint=platform_fingerprint() if self._pins_shards else b"",
         )
         self._call(
             "SendGradients",
@@ -331,6 +350,7 @@ class WorkerdBackend:
             replayed_rounds=gradient.state.replayed_rounds,
             compute_ms=min(round(gradient.compute_s * 1000), 2**32 - 1),
             sketch=gradient.sketch,
+            sync_message=gradient.sync_message,
             skipped=gradient.is_skipped,
         )
         if (rows := gradient.rows) is not None:
@@ -415,12 +435,20 @@ class WorkerdBackend:
     def final_version(self) -> Optional[int]:
         return self._final_version
 
-
-
     def stop(self) -> None:
         self._steps.clear()
         self._early_steps = None
         self._ask_for_steps(0, stop=True)
+
+    def report_refusal(self, reason: str) -> None:
+        self._ask_for_steps(0, problem=ml_pb2.ScriptProblem(refusal=_for_report(reason)))
+
+    def report_nondeterministic(self, operation: str) -> None:
+        problem = ml_pb2.ScriptProblem(nondeterministic_operation=_for_report(operation))
+        self._ask_for_steps(0, problem=problem)
+
+    def is_paused(self) -> bool:
+        return self._ask_for_steps(0).phase == "JOB_PAUSED"
 
     def should_stop(self) -> bool:
         if self._should_stop:
@@ -556,7 +584,12 @@ def _step_info(step: ml_pb2.ShardStep) -> StepInfo:
         step.previous_round if step.previous_digest else None,
         tuple(map(_step_info, step.replay)),
         step.gradient_digest,
+        tuple(step.sync_messages),
     )
+
+
+def _for_report(text: str) -> str:
+    return TASK_SECRETS.text(text)[:PROBLEM_CHARACTERS_MAX]
 
 
 def _file_location(metadata: Any) -> str:

@@ -8,6 +8,7 @@ from datetime import datetime, timezone
 from typing import Any, Dict, NamedTuple, Optional, Tuple
 
 from .._generated import job_pb2
+from .._generated.wire_limits import ROUNDS_MAX
 
 
 @dataclass(frozen=True)
@@ -67,7 +68,9 @@ def status_of(job: job_pb2.Job) -> JobStatus:
         phase=job.status,
         reason=job.reason,
         done=job.rounds_committed or job.elements.completed + job.elements.failed,
-        total=job.spec.train.rounds or job.elements.count,
+        total=0
+        if job.spec.train.rounds == ROUNDS_MAX
+        else job.spec.train.rounds or job.elements.count,
         metrics=json.loads(job.metrics_json or "{}"),
         result=json.loads(job.result_json or "null"),
         model_sha256=job.model_digest.hex(),

@@ -11,8 +11,9 @@ import signal
 import subprocess
 import sys
 import tempfile
+from functools import partial
 from pathlib import Path
-from typing import Dict, Optional, Sequence
+from typing import Dict, Optional, Sequence, Union
 
 from ..errors import RaftgridError
 from . import _recorder, _verdict
@@ -58,22 +59,32 @@ def _parse(argv: Sequence[str]) -> argparse.Namespace:
         type=Path,
         help="it starts in a copy of this folder (default: the script's)",
     )
+    add(
+        "--original",
+        metavar="SCRIPT",
+        type=Path,
+        help="with Run or a callback: the script before the port, which one shard must equal",
+    )
     add("--shards", metavar="N", type=int, default=2, help="parts of the data (default: 2)")
     add(
-        "--rounds", metavar="N", type=int, default=10, help="compare at most N rounds (default: 10)"
+        "--rounds",
+        metavar="N",
+        type=int,
+        default=10,
+        help="job.rounds(): compare at most N rounds (default: 10)",
     )
     add(
         "--seconds",
         metavar="N",
         type=float,
         default=15,
-        help="the first run trains so long (default: 15)",
+        help="job.rounds(): the first run trains so long (default: 15)",
     )
     add(
         "--platform",
-        choices=["same", "portable", "any"],
-        default="same",
-        help="that of the job (default: same)",
+        choices=["mixed", "same", "portable", "any"],
+        default="mixed",
+        help="that of the job (default: mixed)",
     )
     end = argv.index("--") if "--" in argv else len(argv)
     options = parser.parse_args(argv[:end])
@@ -94,10 +105,14 @@ def _compare(options: argparse.Namespace) -> int:
     with tempfile.TemporaryDirectory(prefix="raftgrid-selftest-") as temporary:
         plan = Plan(Place(options.rounds - 1, options.shards - 1, PUSH), options.seconds)
         first = _run("first", plan, options, folder, Path(temporary))
+        if first.has_pinned_shards:
+            return _check_loop(options, folder, Path(temporary))
+        if options.original:
+            raise RaftgridError("--original needs a script with raftgrid.Run or a callback")
         if not first.records:
             raise RaftgridError(
                 "the script has made no model with raftgrid: "
-                "put its loop into `with raftgrid.DiLoCo(...)`, or call job.init_model"
+                "use raftgrid.Run, or call job.init_model"
             )
         last = max(first.records)
         if last == FIRST_MODEL:
@@ -117,6 +132,44 @@ def _compare(options: argparse.Namespace) -> int:
     return 0 if place is None else 1
 
 
+def _check_loop(options: argparse.Namespace, folder: Folder, temporary: Path) -> int:
+    from . import _loop_checks  # it needs PyTorch
+
+    processes = []  # `subprocess` would reap one that is no longer referenced
+
+    def launch(script: Path, copy: Path, variables: Dict[str, str]) -> int:
+        folder.copy_to(copy)
+        if script.is_relative_to(options.folder):
+            script = copy / script.relative_to(options.folder)
+        processes.append(_start([script], options, copy, variables))
+        return processes[-1].pid
+
+    port = partial(launch, options.script)
+    verdicts = [_loop_checks.compare_with_kills(temporary, port, options.shards)]
+    if options.original:
+        original = partial(launch, options.original.resolve())
+        verdicts.append(_loop_checks.compare_with_original(temporary, port, original))
+    for verdict in verdicts:
+        print(*verdict.lines, sep="\n")
+    return 0 if all(verdict.is_equal for verdict in verdicts) else 1
+
+
+def _start(
+    words: Sequence[Union[str, Path]],
+    options: argparse.Namespace,
+    copy: Path,
+    variables: Dict[str, str],
+) -> subprocess.Popen[bytes]:
+    return subprocess.Popen(
+        [sys.executable, *words, *options.arguments],
+        cwd=copy,
+        env={**_environment(options, copy), **variables},
+        stdin=subprocess.DEVNULL,
+        stdout=sys.stderr,
+        start_new_session=True,
+    )
+
+
 def _run(
     which: str, plan: Plan, options: argparse.Namespace, folder: Folder, temporary: Path
 ) -> Recording:
@@ -131,14 +184,7 @@ def _run(
     plan_file.write_bytes(pickle.dumps(plan))
     script = copy / options.script.relative_to(options.folder)
     code = f"from {_recorder.__name__} import main; main()"
-    process = subprocess.Popen(
-        [sys.executable, "-c", code, plan_file, result, script, *options.arguments],
-        cwd=copy,
-        env=_environment(options, copy),
-        stdin=subprocess.DEVNULL,
-        stdout=sys.stderr,
-        start_new_session=True,
-    )
+    process = _start(["-c", code, plan_file, result, script], options, copy, {})
     try:
         status = process.wait()
     finally:

@@ -36,6 +36,8 @@ class Plan(NamedTuple):
 class Recording(NamedTuple):
     records: Dict[Place, Record]
     fingerprint: str
+    has_pinned_shards: bool
+    """The script uses `Run` or a callback, and needs the other self-test."""
 
 
 class _Recorder:
@@ -69,11 +71,13 @@ class _Recorder:
             or self._size_bytes >= SELFTEST_RECORDS_BYTES_MAX
         )
 
-    def end(self) -> NoReturn:
+    def end(self, has_pinned_shards: bool = False) -> NoReturn:
         """Raises no exception, because the script might catch it, or save its model on the way
         out."""
         with self._result.open("wb") as file:
-            pickle.dump(Recording(self._records, platform_fingerprint().decode()), file)
+            pickle.dump(
+                Recording(self._records, platform_fingerprint().decode(), has_pinned_shards), file
+            )
         sys.stdout.flush()
         os._exit(0)
 
@@ -81,6 +85,8 @@ class _Recorder:
 class _Backend(LocalBackend):
     def __init__(self, recorder: _Recorder, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
+        if "raftgrid.pytorch" in sys.modules:
+            recorder.end(has_pinned_shards=True)
         self._recorder = recorder
         self._updates = 0
 

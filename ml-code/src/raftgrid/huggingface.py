@@ -1,0 +1,259 @@
+"""Trains with the `Trainer` of Transformers, or a subclass such as those of TRL::
+
+    run = raftgrid.huggingface.attach(trainer)
+    trainer.train(resume_from_checkpoint=run.checkpoint)
+
+The `Trainer` keeps its loop, its evaluations and its checkpoints. Our state is none of these
+checkpoints, so it changes neither the best model nor their rotation (decision 0071).
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import os
+import sys
+import tempfile
+from pathlib import Path
+from typing import Any, Dict, Iterator, List, Optional
+
+from transformers import TrainerCallback
+from transformers.integrations import get_reporting_integration_callbacks
+from transformers.trainer import TRAINER_STATE_NAME
+from transformers.trainer_callback import ExportableState
+
+from .optimizer import Optimizer
+from .pytorch import _data
+from .pytorch._cursor import Cursor, start_persistent_workers
+from .pytorch._messages import Kind
+from .pytorch._shard import EVERY_DEFAULT, Shard
+from .pytorch._weights import Averaging
+
+__all__ = ["TrainerRun", "attach"]
+
+
+def attach(
+    trainer: Any,
+    *,
+    every: int = EVERY_DEFAULT,
+    outer: Optional[Optimizer] = None,
+    bits: int = 32,
+    trained_later: Any = (),
+    split: bool = True,
+    **named: Any,
+) -> TrainerRun:
+    """Makes a `Trainer` one shard of a job. Call it right before `train`. Without a cluster, it
+    leaves the `Trainer` as it is.
+
+    Args:
+        split: False if `train_dataset` has only this shard's rows already, as at a site.
+        every, outer, bits, trained_later, named: see `raftgrid.Run`. An evaluation or a save also
+            ends a round.
+
+    Raises:
+        ScriptRefused: a setting of the `Trainer` or of the job can't work.
+    """
+    return TrainerRun(trainer, every, Averaging(outer, bits, trained_later), split, named)
+
+
+class TrainerRun(Shard, TrainerCallback):
+    """What `attach` returns. Only the main shard reports to trackers, pushes to the Hub, and stops
+    a training early."""
+
+    def __init__(
+        self, trainer: Any, every: int, averaging: Averaging, split: bool, named: Dict[str, Any]
+    ) -> None:
+        super().__init__(every, averaging, {"model": trainer.model, **named})
+        self.checkpoint: Optional[str] = None
+        """Pass it to `train` as `resume_from_checkpoint`. It is None at the first start."""
+        self._host = trainer
+        self._loader: Any = None
+        self._cursor: Optional[Cursor] = None
+        """None before the first batch of an epoch."""
+        self._skipped_batches = 0
+        self._is_model_synced = False
+        """Whether no evaluation and no update has run since the last sync."""
+        if self._is_in_job:
+            self._check_settings()
+            self._attach(split)
+
+    def _check_settings(self) -> None:
+        host = self._host
+        unsupported = {
+            "deepspeed": host.is_deepspeed_enabled,
+            "fsdp": host.is_fsdp_enabled,
+            "model_init": host.model_init is not None,
+            "auto_find_batch_size": host.args.auto_find_batch_size,
+            "ignore_data_skip": host.args.ignore_data_skip,
+        }
+        for name, is_set in unsupported.items():
+            if is_set:
+                self._refuse(f"rounds don't work with {name}: remove it, or use a torchrun job")
+
+    def _attach(self, split: bool) -> None:
+        host = self._host
+        if split:
+            host.train_dataset = self._split(host.train_dataset)
+        host.args.output_dir = self._own_folder(host.args.output_dir)
+        self._keep_folder("output_dir", host.args.output_dir)
+        if self.shard > 0:
+            host.args.push_to_hub = False
+            for tracker in get_reporting_integration_callbacks(host.args.report_to):
+                host.remove_callback(tracker)
+        # It may have parameters that the model lacks, such as those of a loss.
+        host.create_optimizer()
+        self._declared.add("optimizer", host.optimizer)
+        self._join()
+        if self._target is not None:
+            self._prepare_resume(self._target)
+        host.add_callback(self)
+        # No callback sees the batches, so two public methods for subclasses are overridden.
+        self._fetch_batches = host.get_batch_samples
+        host.get_batch_samples = self._get_batch_samples
+        host.get_resumed_dataloader = self._get_resumed_dataloader
+
+    def _split(self, dataset: Any) -> Any:
+        """Gives each shard every S-th row. A data set of `datasets` keeps its class."""
+        if dataset is None:
+            self._refuse("the Trainer has no train_dataset: use run.shard_of, and split=False")
+        if isinstance(dataset, dict):
+            return type(dataset)({name: self._split(each) for name, each in dataset.items()})
+        own = self.shard_of(dataset)
+        if isinstance(own, _data.Rows):
+            own.interleave()
+        datasets = sys.modules.get("datasets")
+        if datasets is None or own is dataset:
+            return own
+        if isinstance(dataset, datasets.IterableDataset):
+            from datasets.distributed import split_dataset_by_node
+
+            return split_dataset_by_node(dataset, self.shard, self.num_shards)
+        return dataset.select(own.indices) if isinstance(dataset, datasets.Dataset) else own
+
+    def _prepare_resume(self, place: Dict[str, Any]) -> None:
+        """Writes the checkpoint from which the `Trainer` takes its position."""
+        args = self._host.args
+        self._restore_outputs()
+        self._temporary = tempfile.TemporaryDirectory(prefix="raftgrid-resume-")
+        self.checkpoint = self._trainer.island.from_first(lambda: self._temporary.name)
+        args.eval_on_start = False
+        args.restore_callback_states_from_checkpoint = False
+        pushes = args.push_to_hub
+        args.push_to_hub = False
+        self._host.save_model(self.checkpoint)
+        args.push_to_hub = pushes
+        state = json.loads(place["state"])
+        if best := state["best_model_checkpoint"]:
+            state["best_model_checkpoint"] = os.path.join(args.output_dir, os.path.basename(best))
+        path = Path(self.checkpoint, TRAINER_STATE_NAME)
+        self._trainer.island.from_first(lambda: path.write_text(json.dumps(state)))
+
+    def _place(self) -> Dict[str, Any]:
+        return {
+            "step": self._host.state.global_step,
+            "state": json.dumps(dataclasses.asdict(self._host.state)),
+            "callbacks": json.dumps([each.state() for each in self._stateful_callbacks()]),
+            "marks": self._cursor.marks() if self._cursor else {},
+        }
+
+    def _stateful_callbacks(self) -> List[Any]:
+        callbacks = self._host.callback_handler.callbacks
+        return [each for each in callbacks if isinstance(each, ExportableState)]
+
+    def on_train_begin(self, args: Any, state: Any, control: Any, **objects: Any) -> None:
+        expected = self._target["step"] if self._target else 0
+        if state.global_step != expected or self._loader is not None:
+            self._refuse(
+                f"the Trainer begins at step {state.global_step}, which isn't that of the job: "
+                "call trainer.train(resume_from_checkpoint=run.checkpoint), and only once"
+            )
+        self._loader = objects["train_dataloader"]
+        self._declared.add("lr_scheduler", objects["lr_scheduler"])
+        self._declared.add("scaler", self._host.accelerator.scaler)
+        state.is_world_process_zero = self.is_main
+        if self._target is None:
+            return
+        self._temporary.cleanup()
+        saved_states = json.loads(self._target["callbacks"])
+        for callback, saved in zip(self._stateful_callbacks(), saved_states):
+            vars(callback).update(saved.get("attributes", {}))
+        if state.epoch and state.epoch >= 1:
+            start_persistent_workers(self._loader)
+        if state.global_step >= state.max_steps:
+            self._arrive()
+
+    def on_epoch_begin(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        self._cursor = None
+        self._is_model_synced = False
+
+    def _get_resumed_dataloader(self, loader: Any, skipped_batches: int) -> Any:
+        """The `Trainer` would skip them without their random numbers."""
+        self._skipped_batches = skipped_batches
+        return loader
+
+    def _get_batch_samples(self, batches: Iterator[Any], *args: Any, **options: Any) -> Any:
+        """Here the evaluation and the save of the last step are done."""
+        if self._cursor is None:
+            self._cursor = Cursor(self._loader, self._declared.generators, batches)
+            # Other callbacks may ask for an evaluation, so this one comes last.
+            self._host.add_callback(self._host.pop_callback(self))
+        if self._target is not None:
+            self._seek(self._cursor, self._target["marks"])
+        elif self._needs_state() and self._is_between_generations():
+            self._keep(self._capture(self._place(), with_model=not self._is_model_synced))
+        return self._fetch_batches(self._cursor, *args, **options)
+
+    def _seek(self, cursor: Cursor, marks: Dict[int, Any]) -> None:
+        if self._skipped_batches == 0:
+            # The state behind a finished training has the cursor of its last epoch.
+            marks = {0: marks[max(marks)]}
+        with self._refusals():
+            cursor.seek(self._skipped_batches, marks)
+        self._arrive()
+
+    def _is_between_generations(self) -> bool:
+        """TRL's GRPO uses its completions for several batches, and no state has them."""
+        args = self._host.args
+        reuses = getattr(args, "num_iterations", 1)
+        batches = (getattr(args, "steps_per_generation", None) or 1) * reuses
+        return self._host.state.global_step * args.gradient_accumulation_steps % batches == 0
+
+    def on_step_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        self._updates += 1
+        self._is_model_synced = False
+        if state.global_step >= state.max_steps:
+            self._sync(Kind.END)
+        elif control.should_evaluate or control.should_save:
+            self._sync(Kind.EVALUATION)
+        elif self._updates >= self._every and self._is_between_generations():
+            self._sync(Kind.STEPS)
+            self._is_model_synced = True
+        self._follow_main_shard(state, control)
+
+    def on_epoch_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        self._follow_main_shard(state, control)
+        if control.should_training_stop:
+            if self._updates:
+                self._sync(Kind.EVALUATION)
+        elif control.should_evaluate or control.should_save:
+            self._sync(Kind.EPOCH)
+            self._follow_main_shard(state, control)
+
+    def on_evaluate(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        self._follow_main_shard(state, control)
+
+    def on_log(self, args: Any, state: Any, control: Any, logs: Dict[str, Any], **_: Any) -> None:
+        if "train_runtime" not in logs:
+            self.record(**{name: value for name, value in logs.items() if type(value) is float})
+            return
+        # This is the last hook before the Trainer loads its best model.
+        if self._updates:
+            self._sync(Kind.END)
+        self._keep_final(self._place())
+
+    def _follow_main_shard(self, state: Any, control: Any) -> None:
+        """Another shard trains until the main one ends the job. Its last steps then don't count."""
+        if self._has_ended:
+            control.should_training_stop = True
+        elif self.shard > 0 and state.global_step < state.max_steps:
+            control.should_training_stop = False

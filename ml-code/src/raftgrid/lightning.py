@@ -1,0 +1,289 @@
+"""Trains with Lightning::
+
+    run = raftgrid.lightning.Rounds(model)
+    loader = run.loader(DataLoader(run.shard_of(dataset), batch_size=32, shuffle=True))
+    trainer = L.Trainer(max_epochs=10, callbacks=[run])
+    trainer.fit(model, loader, ckpt_path=run.checkpoint)
+
+Lightning keeps its loop, its validations and its checkpoints. The state of a shard is one more
+checkpoint, in a folder of ours.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import tempfile
+import warnings
+from functools import partial
+from pathlib import Path
+from typing import Any, Callable, Dict, Iterator, List, Optional
+
+from lightning.fabric.utilities.seed import pl_worker_init_function
+from lightning.pytorch import Callback
+from lightning.pytorch.callbacks import EarlyStopping, ModelCheckpoint, Timer
+from lightning.pytorch.loggers.logger import DummyLogger
+from lightning.pytorch.strategies import DeepSpeedStrategy, FSDPStrategy
+from torch.utils.data import DataLoader, RandomSampler, SequentialSampler
+from torch.utils.data.distributed import DistributedSampler
+
+from .optimizer import Optimizer
+from .pytorch import _data
+from .pytorch._cursor import Cursor, start_persistent_workers
+from .pytorch._files import Output
+from .pytorch._messages import Kind
+from .pytorch._shard import EVERY_DEFAULT, Shard
+from .pytorch._weights import Averaging
+
+__all__ = ["Rounds"]
+
+_CHECKPOINT = "lightning checkpoint"
+_LOADER_OPTIONS = (
+    "batch_size num_workers collate_fn pin_memory drop_last timeout worker_init_fn "
+    "multiprocessing_context generator prefetch_factor persistent_workers"
+).split()
+
+
+class _Loader:
+    """Has the length and the attributes of the loader that it wraps."""
+
+    def __init__(self, loader: Any, begin: Callable[[Any], Iterator[Any]]) -> None:
+        self._loader = loader
+        self._begin = begin
+
+    def __iter__(self) -> Iterator[Any]:
+        # Lightning probes a loader with an extra `iter`, which must draw no seed.
+        yield from self._begin(self._loader)
+
+    def __len__(self) -> int:
+        return len(self._loader)
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_") or name.endswith("state_dict"):
+            raise AttributeError(name)
+        return getattr(self._loader, name)
+
+
+class Rounds(Shard, Callback):
+    """The callback that makes `fit` one shard of a job. Without a cluster, it changes nothing.
+
+    A validation or a checkpoint also ends a round. Only the main shard has loggers, and stops a
+    training early.
+
+    Args:
+        model: the `LightningModule`, with all its layers.
+        every, outer, bits, trained_later, named: see `raftgrid.Run`.
+
+    Raises:
+        ScriptRefused: a setting of the `Trainer` or of the job can't work. `fit` raises it too.
+    """
+
+    def __init__(
+        self,
+        model: Any,
+        *,
+        every: int = EVERY_DEFAULT,
+        outer: Optional[Optimizer] = None,
+        bits: int = 32,
+        trained_later: Any = (),
+        **named: Any,
+    ) -> None:
+        super().__init__(every, Averaging(outer, bits, trained_later), {"model": model, **named})
+        self.checkpoint: Optional[str] = None
+        """Pass it to `fit` as `ckpt_path`. It is None at the first start."""
+        self._cursor: Optional[Cursor] = None
+        self._global_step = 0
+        """After the last batch."""
+        self._has_ended_epoch = False
+        self._is_resumed_epoch = False
+        self._omitted_steps: List[Callable[[], None]] = []
+        self._join()
+        if self._is_in_job:
+            self._make_checkpoint_folder()
+
+    def loader(self, loader: Any) -> Any:
+        """Wraps the loader for training, so that a new process continues with the next batch."""
+        if not self._is_in_job:
+            return loader
+        if isinstance(loader, (dict, tuple)):
+            self._refuse("run.loader takes one loader: join their data sets with StackDataset")
+        _data.interleave_if_shuffled(loader)
+        if isinstance(loader, DataLoader):
+            loader = self._prepare(loader)
+        return _Loader(loader, self._begin_pass)
+
+    def _prepare(self, loader: Any) -> Any:
+        """Does what Lightning does with a `DataLoader` that isn't wrapped."""
+        island = self._trainer.island
+        if os.environ.get("PL_SEED_WORKERS") == "1" and loader.worker_init_fn is None:
+            loader.worker_init_fn = partial(pl_worker_init_function, rank=island.rank)
+        is_split = isinstance(loader.sampler, DistributedSampler) or _data.is_stream(loader.dataset)
+        if island.size == 1 or is_split:
+            return loader
+        if type(loader.sampler) not in (RandomSampler, SequentialSampler) or not loader.batch_size:
+            self._refuse("several ranks can't share this sampler: use a DistributedSampler")
+        seed = int(os.environ.get("PL_GLOBAL_SEED", "0"))
+        sampler = DistributedSampler(loader.dataset, island.size, island.rank, seed=seed)
+        options = {name: getattr(loader, name) for name in _LOADER_OPTIONS}
+        return DataLoader(loader.dataset, sampler=sampler, **options)
+
+    def _begin_pass(self, loader: Any) -> Cursor:
+        self._cursor = Cursor(loader, self._declared.generators)
+        if self._target is not None:
+            if self._target["epoch"] > 0:
+                start_persistent_workers(loader)
+            with self._refusals():
+                self._cursor.seek(self._target["position"], self._target["marks"])
+        return self._cursor
+
+    def _make_checkpoint_folder(self) -> None:
+        self._temporary = tempfile.TemporaryDirectory(prefix="raftgrid-state-")
+        folder = Path(self._trainer.island.from_first(lambda: self._temporary.name))
+        self._path = folder / "state.ckpt"
+        self._outputs[_CHECKPOINT] = Output(folder)
+        if self._target is not None:
+            # With the other files, a logger would choose its next version.
+            self._restore_outputs(only=_CHECKPOINT)
+            self.checkpoint = str(self._path)
+            warnings.filterwarnings("ignore", "You're resuming from a checkpoint that ended before")
+
+    def _save(self, trainer: Any, position: int, marks: Dict[int, Any]) -> Dict[str, Any]:
+        """Writes Lightning's checkpoint, and returns the place."""
+        self._trainer.island.from_first(lambda: shutil.rmtree(self._path, ignore_errors=True))
+        trainer.save_checkpoint(self._path, weights_only=False)
+        return {
+            "step": trainer.global_step,
+            "epoch": trainer.current_epoch,
+            "position": position,
+            "marks": marks,
+        }
+
+    def setup(self, trainer: Any, pl_module: Any, stage: str) -> None:
+        if not self._is_in_job or stage != "fit":
+            return
+        if isinstance(trainer.strategy, (DeepSpeedStrategy, FSDPStrategy)):
+            self._refuse("rounds need the strategy ddp or ModelParallelStrategy, or one device")
+        if trainer.world_size != self._trainer.island.size:
+            self._refuse(f"the Trainer has {trainer.world_size} devices: use as many --processes")
+        if self.shard > 0:
+            trainer.loggers = [DummyLogger()] if trainer.loggers else []
+            stoppers = (EarlyStopping, Timer)
+            trainer.callbacks = [it for it in trainer.callbacks if not isinstance(it, stoppers)]
+
+    def on_fit_start(self, trainer: Any, pl_module: Any) -> None:
+        for number, saver in enumerate(_savers(trainer) if self._is_in_job else ()):
+            saver.dirpath = self._own_folder(str(saver.dirpath))
+            self._keep_folder(f"dirpath {number}", saver.dirpath)
+
+    def on_load_checkpoint(self, trainer: Any, pl_module: Any, checkpoint: Dict[str, Any]) -> None:
+        """Each attempt has another folder, in which `ModelCheckpoint` would forget its best."""
+        for saver in _savers(trainer) if self._target is not None else ():
+            saver.dirpath = self._own_folder(str(saver.dirpath))
+            if state := checkpoint["callbacks"].get(saver.state_key):
+                state.update(_moved(state, state["dirpath"], saver.dirpath))
+
+    def on_train_start(self, trainer: Any, pl_module: Any) -> None:
+        if not self._is_in_job:
+            return
+        if not isinstance(trainer.train_dataloader, _Loader):
+            self._refuse("Lightning can't resume its loader: pass run.loader(loader) to fit")
+        if trainer.global_step != (self._target["step"] if self._target else self._global_step):
+            self._refuse(
+                f"fit begins at step {trainer.global_step}, which isn't that of the job: "
+                "call trainer.fit(..., ckpt_path=run.checkpoint), and only once"
+            )
+        self._global_step = trainer.global_step
+        self._is_resumed_epoch = self._target is not None
+
+    def on_train_epoch_start(self, trainer: Any, pl_module: Any) -> None:
+        self._has_ended_epoch = False
+        self._is_resumed_epoch = False
+        self._step_omitted_schedulers()
+
+    def on_train_batch_start(self, trainer: Any, pl_module: Any, batch: Any, index: int) -> None:
+        """Here the validation, the checkpoints and the hooks of the last round are done."""
+        if self._target is not None:
+            # The state behind a finished training is from before this batch was fetched.
+            self._arrive(with_generators=self._is_resumed_epoch)
+        elif self._cursor and self._needs_state() and index % trainer.accumulate_grad_batches == 0:
+            place = self._save(trainer, index, self._cursor.marks(with_next=False))
+            self._keep(self._capture(place, with_model=True))
+
+    def on_train_batch_end(self, trainer: Any, *_: Any) -> None:
+        has_stepped = trainer.global_step != self._global_step
+        self._updates += has_stepped
+        self._global_step = trainer.global_step
+        if 0 <= trainer.max_steps <= trainer.global_step:
+            self._end_epoch(trainer, Kind.END)
+        elif trainer.is_last_batch:
+            self._end_epoch(trainer, Kind.EPOCH)
+        elif has_stepped and _saves_at_this_step(trainer):
+            self._end_round(trainer, Kind.EVALUATION)
+        elif self._updates >= self._every:
+            self._end_round(trainer, Kind.STEPS)
+
+    def on_validation_start(self, trainer: Any, pl_module: Any) -> None:
+        if self._updates:
+            self._end_round(trainer, Kind.EVALUATION)
+
+    def on_train_epoch_end(self, trainer: Any, pl_module: Any) -> None:
+        if trainer.should_stop and self._updates:
+            self._end_round(trainer, Kind.EVALUATION)
+        elif not trainer.should_stop and not self._has_ended_epoch:
+            self._end_epoch(trainer, Kind.EPOCH)
+        # Lightning omits this step in an epoch that it has resumed.
+        for config in trainer.lr_scheduler_configs if self._is_resumed_epoch else ():
+            is_due = (
+                config.interval == "epoch" and (trainer.current_epoch + 1) % config.frequency == 0
+            )
+            metric = trainer.callback_metrics.get(config.monitor)
+            if is_due and config.reduce_on_plateau and metric is not None:
+                self._omitted_steps.append(
+                    partial(pl_module.lr_scheduler_step, config.scheduler, metric)
+                )
+
+    def on_train_end(self, trainer: Any, pl_module: Any) -> None:
+        self._step_omitted_schedulers()
+        if self._cursor is not None:
+            marks = self._cursor.marks()
+            self._keep_final(self._save(trainer, 0, {0: marks[max(marks)]}))
+
+    def on_fit_end(self, trainer: Any, pl_module: Any) -> None:
+        if self._target is not None:  # a finished training was resumed without more epochs
+            self._arrive()
+
+    def _step_omitted_schedulers(self) -> None:
+        while self._omitted_steps:
+            self._omitted_steps.pop(0)()
+
+    def _end_epoch(self, trainer: Any, kind: Kind) -> None:
+        self._has_ended_epoch = True
+        self._end_round(trainer, kind)
+
+    def _end_round(self, trainer: Any, kind: Kind) -> None:
+        if not self._is_in_job:
+            return
+        self.record(**trainer.callback_metrics)
+        self._sync(kind)
+        trainer.should_stop = trainer.should_stop or self._has_ended
+
+
+def _savers(trainer: Any) -> List[Any]:
+    return [each for each in trainer.callbacks if isinstance(each, ModelCheckpoint)]
+
+
+def _saves_at_this_step(trainer: Any) -> bool:
+    """Only the key of its state tells the interval of a `ModelCheckpoint`."""
+    keys = " ".join(saver.state_key for saver in _savers(trainer))
+    intervals = map(int, re.findall(r"'every_n_train_steps': (\d+)", keys))
+    return any(interval and trainer.global_step % interval == 0 for interval in intervals)
+
+
+def _moved(value: Any, old: str, new: str) -> Any:
+    """Replaces a folder in all paths of a state."""
+    if isinstance(value, dict):
+        return {_moved(key, old, new): _moved(item, old, new) for key, item in value.items()}
+    if isinstance(value, str) and value.startswith(old):
+        return new + value.removeprefix(old)
+    return value

@@ -1,0 +1,144 @@
+"""Splits a data set into shards, and notices if trainers have different ones."""
+
+from __future__ import annotations
+
+import itertools
+import math
+import os
+import random
+import zlib
+from typing import Any, Iterator, List, Mapping, Sequence
+
+import numpy as np
+import torch
+from torch.utils.data import Dataset, IterableDataset, RandomSampler
+from torch.utils.data.distributed import DistributedSampler
+
+from .._common.limits import SAMPLED_ROWS, SKETCHED_VALUES
+from . import _generators
+
+_ROUNDING = 1e-6
+"""Two kinds of processors may compute slightly different rows."""
+
+
+class Rows(Dataset):
+    """A shard's rows of a data set. The sizes of the shards differ by at most one.
+
+    They are consecutive, because a script may need their order. A loader that shuffles them gets
+    every S-th row instead. Otherwise a data set that is sorted by class, like an `ImageFolder`,
+    would give each shard other classes.
+    """
+
+    def __init__(self, dataset: Any, shard: int, num_shards: int) -> None:
+        self.dataset = dataset
+        self.indices = _consecutive(len(dataset), shard, num_shards)
+        self._interleaved = range(shard, len(dataset), num_shards)
+
+    def interleave(self) -> None:
+        self.indices = self._interleaved
+
+    def __len__(self) -> int:
+        return len(self.indices)
+
+    def __getitem__(self, index: Any) -> Any:
+        if isinstance(index, slice):
+            rows = self.indices[index]
+            return self.dataset[rows.start : rows.stop : rows.step]
+        if isinstance(index, list):
+            return self.dataset[[self.indices[each] for each in index]]
+        return self.dataset[self.indices[index]]
+
+    def __getitems__(self, indices: Sequence[int]) -> List[Any]:
+        return torch.utils.data.Subset(self.dataset, self.indices).__getitems__(indices)
+
+
+class Stream(IterableDataset):
+    """Every S-th row of a stream. Each shard reads all of it."""
+
+    def __init__(self, dataset: Any, shard: int, num_shards: int) -> None:
+        self.dataset = dataset
+        self._shard = shard
+        self._num_shards = num_shards
+
+    def __iter__(self) -> Iterator[Any]:
+        return itertools.islice(self.dataset, self._shard, None, self._num_shards)
+
+    def set_epoch(self, epoch: int) -> None:
+        if hasattr(self.dataset, "set_epoch"):
+            self.dataset.set_epoch(epoch)
+
+
+def split(data: Any, shard: int, num_shards: int) -> Any:
+    """See `Run.shard_of`."""
+    if num_shards == 1:
+        return data
+    if is_stream(data):
+        return Stream(data, shard, num_shards)
+    if isinstance(data, (torch.Tensor, np.ndarray, range, str)):
+        rows = _consecutive(len(data), shard, num_shards)
+        return data[rows.start : rows.stop]
+    return Rows(data, shard, num_shards)
+
+
+def interleave_if_shuffled(loader: Any) -> None:
+    """See `Rows`."""
+    sampler: Any = getattr(loader, "sampler", None)
+    shuffles_for_ranks = isinstance(sampler, DistributedSampler) and sampler.shuffle
+    shuffles = isinstance(sampler, RandomSampler) or shuffles_for_ranks
+    if shuffles and isinstance(loader.dataset, Rows):
+        loader.dataset.interleave()
+
+
+def fingerprint(data: Any) -> List[float]:
+    """Returns the length of a data set, and a checksum of some rows. A stream has neither, and rows
+    that change from one reading to the next have no checksum."""
+    if is_stream(data):
+        return []
+    before = _generators.capture({})
+    try:
+        checksums = {_sample(data), _sample(data)}
+    finally:
+        _generators.restore(before, {})
+    return [len(data), *checksums] if len(checksums) == 1 else [len(data)]
+
+
+def are_equal(one: Sequence[float], other: Sequence[float]) -> bool:
+    """Compares what two fingerprints both have."""
+    return all(math.isclose(a, b, rel_tol=_ROUNDING) for a, b in zip(one, other))
+
+
+def is_stream(data: Any) -> bool:
+    return isinstance(data, IterableDataset) or not hasattr(data, "__getitem__")
+
+
+def _consecutive(total: int, shard: int, num_shards: int) -> range:
+    size, longer_shards = divmod(total, num_shards)
+    start = shard * size + min(shard, longer_shards)
+    return range(start, start + size + (shard < longer_shards))
+
+
+def _sample(data: Any) -> float:
+    random.seed(0)
+    np.random.seed(0)
+    torch.default_generator.manual_seed(0)
+    stride = max(len(data) // SAMPLED_ROWS, 1)
+    return _checksum([data[index] for index in range(0, len(data), stride)])
+
+
+def _checksum(value: Any) -> float:
+    """Similar values give similar sums. Unknown types count as 0."""
+    if isinstance(value, torch.Tensor):
+        return _checksum(value.detach().to_dense().flatten()[:SKETCHED_VALUES].tolist())
+    if isinstance(value, (np.ndarray, np.generic)):
+        return _checksum(value.flat[:SKETCHED_VALUES].tolist())
+    if isinstance(value, Mapping):
+        return sum(map(_checksum, value.values()))
+    if isinstance(value, (list, tuple)):
+        return sum(math.sqrt(place) * _checksum(item) for place, item in enumerate(value, 1))
+    if isinstance(value, str):
+        # Each trainer has another folder.
+        text = os.path.basename(value) if os.path.isabs(value) else value
+        return zlib.crc32(text.encode(errors="replace")) / 2**32
+    if isinstance(value, (int, float)) and math.isfinite(value):
+        return abs(value)
+    return 0.0

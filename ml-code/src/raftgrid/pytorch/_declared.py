@@ -1,0 +1,85 @@
+"""The objects that a script declares as its state."""
+
+from __future__ import annotations
+
+from typing import Any, Dict, List, Mapping
+
+import torch
+
+from ..errors import ScriptRefused
+from . import _generators
+
+
+class Declared:
+    """Modules and parameters are averaged. All else belongs to the shard."""
+
+    def __init__(self) -> None:
+        self.modules: Dict[str, Any] = {}
+        self.tensors: List[Any] = []
+        self.optimizers: List[Any] = []
+        self.generators: Dict[str, Any] = {}
+        self.values: Dict[Any, Any] = {}
+        """`Run.state`."""
+        self._stateful: Dict[str, Any] = {}
+
+    def add(self, name: str, value: Any) -> None:
+        """Ignores None. Raises ScriptRefused for an object whose state it can't get."""
+        if isinstance(value, torch.nn.Module):
+            self.modules[name] = value
+        elif isinstance(value, torch.Tensor) and value.is_floating_point():
+            self.tensors.append(value)
+        elif isinstance(value, _generators.KINDS):
+            self.generators[name] = value
+        elif hasattr(value, "state_dict") and hasattr(value, "load_state_dict"):
+            self._stateful[name] = value
+            if isinstance(value, torch.optim.Optimizer):
+                self.optimizers.append(value)
+        elif isinstance(value, (list, tuple)) and value:
+            for number, item in enumerate(value):
+                self.add(f"{name}_{number}", item)
+        elif value is not None:
+            raise ScriptRefused(
+                f"`{name}` is no option of raftgrid, and a {type(value).__name__} has no state to "
+                "store: give it state_dict and load_state_dict, or keep it in run.state"
+            )
+
+    def as_one_module(self) -> Any:
+        """Returns all that is averaged. A single module keeps the names of its tensors."""
+        joined = torch.nn.ModuleDict(self.modules)
+        known = set(joined.parameters())
+        groups = [group for optimizer in self.optimizers for group in optimizer.param_groups]
+        optimized = [tensor for group in groups for tensor in group["params"]]
+        loose = [each for each in dict.fromkeys(self.tensors + optimized) if each not in known]
+        if loose:
+            joined["tensors"] = torch.nn.ParameterList(loose)
+        if not joined:
+            raise ScriptRefused("there is nothing to train: pass the model as the first argument")
+        return next(iter(joined.values())) if len(joined) == 1 else joined
+
+    def state_dict(self) -> Dict[str, Any]:
+        objects = {name: each.state_dict() for name, each in self._stateful.items()}
+        return {"objects": objects, "values": self.values}
+
+    def load_state_dict(self, state: Mapping[str, Any]) -> None:
+        """An object that a changed script has added keeps its state."""
+        for name, each in self._stateful.items():
+            if name in state["objects"]:
+                each.load_state_dict(state["objects"][name])
+        _assign(self.values, state["values"])
+
+
+def _assign(old: Any, new: Any) -> Any:
+    """Returns the new value. It reuses containers, because the script may have other names for
+    them."""
+    if isinstance(old, dict) and isinstance(new, dict):
+        items = {key: _assign(old.get(key), value) for key, value in new.items()}
+        old.clear()
+        old.update(items)
+    elif isinstance(old, list) and isinstance(new, list):
+        old[:] = new
+    elif isinstance(old, set) and isinstance(new, set):
+        old.clear()
+        old.update(new)
+    else:
+        return new
+    return old

@@ -1,0 +1,105 @@
+"""The output files of a shard as a part of its state. So a new process has the best model too."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import tempfile
+from pathlib import Path
+from typing import Dict, Iterator, NamedTuple, Tuple
+
+from .._common.limits import SMALL_STATE_BYTES_MAX
+from .._trainer.snapshot import Snapshot
+from ..errors import ScriptRefused
+from . import _parts
+
+_TIMES = "/times"
+"""No relative path has this name."""
+
+
+class _Version(NamedTuple):
+    modified_ns: int
+    size_bytes: int
+    inode: int
+
+
+class Output:
+    """A file, or the files below a folder. Those that exist already count once they change."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root.resolve()
+        self._initial = dict(self._versions())
+        self._copies: Dict[Tuple[str, _Version], Snapshot] = {}
+
+    def save(self) -> Snapshot:
+        """Copies only the files that have changed since the last call."""
+        copies = {}
+        times = {}
+        for name, version in self._versions():
+            if version == self._initial.get(name):
+                continue
+            with contextlib.suppress(FileNotFoundError):  # another thread may delete it
+                copies[name, version] = self._copies.get((name, version)) or _copy(self.root / name)
+                # Trainer deletes old checkpoints by the times of their folders.
+                for path in (Path(name), *Path(name).parents):
+                    times[str(path)] = (self.root / path).stat().st_mtime_ns
+        self._copies = copies
+        files = {name: copy for (name, _), copy in copies.items()}
+        return _parts.pack({**files, _TIMES: _parts.of_json(times)})
+
+    def restore(self, saved: Snapshot) -> None:
+        """Raises ScriptRefused for a name that leads out of the output."""
+        files = _parts.unpack(saved)
+        times = _parts.to_json(files.pop(_TIMES))
+        written = set()
+        for name, file in files.items():
+            path = self._path_of(name)
+            self._initial.pop(name, None)
+            if path.is_file() and _version(path)[:2] == (times[name], len(file)):
+                continue
+            path.parent.mkdir(parents=True, exist_ok=True)
+            if path.exists() and path.stat().st_nlink > 1:
+                path.unlink()
+            with path.open("wb") as target:
+                target.writelines(file.views())
+            written.add(str(path))
+        for name, time_ns in times.items():
+            os.utime(self._path_of(name), ns=(time_ns, time_ns))
+        for descriptor, opened in _open_files():
+            if opened in written:
+                os.lseek(descriptor, 0, os.SEEK_END)  # a log that the script has opened again
+
+    def _path_of(self, name: str) -> Path:
+        path = (self.root / name).resolve()
+        if not path.is_relative_to(self.root):
+            raise ScriptRefused(
+                f"the stored state has the file {name!r}, which isn't below {self.root}: "
+                "remove links from the outputs, and check the workers of this shard"
+            )
+        return path
+
+    def _versions(self) -> Iterator[Tuple[str, _Version]]:
+        for path in self.root.rglob("*") if self.root.is_dir() else [self.root]:
+            with contextlib.suppress(FileNotFoundError):
+                if path.is_file():
+                    yield str(path.relative_to(self.root)), _version(path)
+
+
+def _version(path: Path) -> _Version:
+    status = path.stat()
+    return _Version(status.st_mtime_ns, status.st_size, status.st_ino)
+
+
+def _copy(path: Path) -> Snapshot:
+    if path.stat().st_size <= SMALL_STATE_BYTES_MAX:
+        return Snapshot([path.read_bytes()])
+    with path.open("rb") as source, tempfile.TemporaryFile() as copy:
+        shutil.copyfileobj(source, copy)
+        return Snapshot.of_file(copy)
+
+
+def _open_files() -> Iterator[Tuple[int, str]]:
+    for link in Path("/proc/self/fd").glob("*"):
+        with contextlib.suppress(OSError):
+            yield int(link.name), os.readlink(link)

@@ -1,0 +1,69 @@
+"""What the shards tell each other at a sync, and what follows from it."""
+
+from __future__ import annotations
+
+import enum
+import json
+from typing import NamedTuple, Sequence
+
+from ..errors import ScriptRefused
+from . import _data
+
+
+class Kind(str, enum.Enum):
+    """Why a shard syncs."""
+
+    STEPS = "a sync between two batches"
+    EVALUATION = "an evaluation"
+    MEAN = "run.mean"
+    EPOCH = "the end of an epoch"
+    END = "the end of the training"
+
+
+_BARRIERS = {Kind.EPOCH: 1, Kind.END: 2}
+"""A shard waits at these until no other is before them."""
+
+
+class Message(NamedTuple):
+    kind: Kind
+    updates: int = 0
+    """Since the shard's last sync."""
+    value: float = 0.0
+    """The argument of `Run.mean`."""
+    data: Sequence[float] = ()
+    """The fingerprint of the whole data set."""
+    change: int = 0
+    """A checksum of what the updates have changed, or 0 for nothing."""
+
+    def encode(self) -> bytes:
+        return json.dumps([self.kind.name, *self[1:]]).encode()
+
+    @classmethod
+    def decode(cls, data: bytes) -> Message:
+        kind, *fields = json.loads(data)
+        return cls(Kind[kind], *fields)
+
+
+def must_wait(own: Kind, messages: Sequence[Message]) -> bool:
+    """Returns whether a shard joins the next round without updates."""
+    return any(_BARRIERS.get(other.kind, 0) < _BARRIERS.get(own, 0) for other in messages)
+
+
+def check(messages: Sequence[Message]) -> None:
+    """Raises ScriptRefused if the shards of a round don't belong together."""
+    main = messages[0]
+    for shard, other in enumerate(messages):
+        if (main.kind is Kind.MEAN) != (other.kind is Kind.MEAN):
+            raise ScriptRefused(
+                f"shard {shard} is at {other.kind.value}, but shard 0 is at {main.kind.value}: "
+                "call run.mean on all shards at the same place, also if they aren't the main one"
+            )
+        if not _data.are_equal(main.data, other.data):
+            raise different_data(f"shard {shard} has another data set than shard 0")
+
+
+def different_data(finding: str) -> ScriptRefused:
+    return ScriptRefused(
+        f"{finding}: seed what shuffles or splits the data before run.shard_of, as with "
+        "torch.manual_seed(0), and sort lists of files"
+    )

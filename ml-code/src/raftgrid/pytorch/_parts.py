@@ -1,0 +1,71 @@
+"""The file of a stored state: named parts, one after the other."""
+
+from __future__ import annotations
+
+import json
+import tempfile
+from typing import Any, Dict, List, Mapping
+
+import numpy as np
+import torch
+
+from .._trainer.snapshot import Snapshot
+from ..errors import ScriptRefused
+
+Parts = Dict[str, Snapshot]
+_LENGTH_BYTES = 8
+
+
+def pack(parts: Mapping[str, Snapshot]) -> Snapshot:
+    """Copies none of the parts."""
+    header = of_json({name: len(part) for name, part in parts.items()})
+    length = Snapshot([len(header).to_bytes(_LENGTH_BYTES, "little")])
+    return Snapshot.join([length, header, *parts.values()])
+
+
+def unpack(file: Snapshot) -> Parts:
+    """Undoes `pack`."""
+    start = _LENGTH_BYTES + int.from_bytes(bytes(file.cut(0, _LENGTH_BYTES)), "little")
+    parts = {}
+    for name, length in to_json(file.cut(_LENGTH_BYTES, start)).items():
+        parts[name] = file.cut(start, start + length)
+        start += length
+    return parts
+
+
+def of_json(value: Any) -> Snapshot:
+    return Snapshot([json.dumps(value).encode()])
+
+
+def to_json(part: Snapshot) -> Any:
+    return json.loads(bytes(part))
+
+
+def of_values(values: Any) -> Snapshot:
+    """Saves values with PyTorch. Raises ScriptRefused if `to_values` couldn't load them."""
+    with tempfile.TemporaryFile() as file, torch.serialization.safe_globals(_numpy_globals()):
+        torch.save(values, file)
+        file.seek(0)
+        unsafe = torch.serialization.get_unsafe_globals_in_checkpoint(file)
+        if unsafe:
+            raise ScriptRefused(
+                f"the declared state has a {min(unsafe)}, which torch.load doesn't trust: "
+                "use tensors, numbers, lists and dicts, or torch.serialization.add_safe_globals"
+            )
+        return Snapshot.of_file(file)
+
+
+def to_values(part: Snapshot) -> Any:
+    """The file comes from the cluster, so it must not be able to run code."""
+    with tempfile.TemporaryFile() as file, torch.serialization.safe_globals(_numpy_globals()):
+        file.writelines(part.views())
+        file.seek(0)
+        return torch.load(file, weights_only=True)
+
+
+def _numpy_globals() -> List[Any]:
+    """Returns what pickles of NumPy's numbers and arrays need, unless the script allows it too."""
+    constructors = [np.zeros(1).__reduce__()[0], np.float64(0).__reduce__()[0]]
+    dtypes = [type(np.dtype(code)) for code in "?bhilqBHILQefdU"]
+    allowed = torch.serialization.get_safe_globals()
+    return [each for each in (np.ndarray, np.dtype, *constructors, *dtypes) if each not in allowed]

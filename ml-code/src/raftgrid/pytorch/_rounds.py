@@ -1,0 +1,198 @@
+"""The way of a pinned shard through the rounds of its job.
+
+A replay is an ordinary run. At the sync of a committed round, the process sends only its digest,
+which the ledger compares, and then loads the model that the job has made.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+import zlib
+from collections import deque
+from typing import List, Optional
+
+from .._common.limits import NEGLIGIBLE_WEIGHT
+from .._generated import exit_code
+from .._tensors.tensor_file import Params
+from .._trainer.backend import GradientInfo, Outcome, StepInfo
+from .._trainer.drain import Drain
+from .._trainer.trainer import Trainer
+from ..errors import ScriptRefused
+from . import _messages
+from ._journal import Journal
+from ._messages import Message
+from ._parts import Parts
+from ._uploads import Stored, Uploads
+from ._weights import Contribution, Weights
+
+_log = logging.getLogger("raftgrid")
+
+
+class Rounds:
+    """All ranks must call its methods together. They raise SystemExit if the task must stop."""
+
+    def __init__(self, trainer: Trainer, weights: Weights) -> None:
+        self.weights = weights
+        self._trainer = trainer
+        self._backend = trainer.backend
+        self._island = trainer.island
+        assigned = self._island.from_first(self._next_step)
+        self._steps = deque([*assigned.replay, assigned])
+        """The current step, and the later ones that the job has reached."""
+        stored = Stored(self._step.round, assigned.shard_state_artifact)
+        self._uploads = Uploads(self._backend, assigned.shard, stored)
+        self.journal = self._island.from_first(lambda: self._download(stored))
+        self.round = self.journal.round
+        """It is before the current step while the script passes the rounds of its journal."""
+        self._final_artifact = ""
+        """The state behind the script's loop, until the next update."""
+        self._started_s = time.monotonic()
+        Drain(self._hand_over).watch()
+
+    @property
+    def _step(self) -> StepInfo:
+        return self._steps[0]
+
+    @property
+    def is_replay(self) -> bool:
+        return len(self._steps) > 1 or self.round < self._step.round
+
+    @property
+    def has_state(self) -> bool:
+        """Whether a new process could begin in the current round."""
+        return self.journal.round == self.round and bool(self.journal.state)
+
+    def load_model(self) -> None:
+        """Copies the model of the current round into the script's modules."""
+        self.journal.note_loaded(self.round)
+        self.weights.load(self._model(self.round))
+
+    def keep(self, state: Parts) -> None:
+        """Takes a state of the current round."""
+        self.journal = Journal(self.round, state)
+        if self._island.rank == 0 and not self.is_replay and not self._step.is_after_end:
+            self._uploads.offer(self.round, self.journal.file_of_state())
+
+    def keep_final(self, state: Parts) -> None:
+        """Stores the state behind a loop, for a script with more epochs. No restart uses it: the
+        loop would be empty, and its variables undefined."""
+        if self._island.rank == 0:
+            file = Journal(self.round, state).file_of_state()
+            self._final_artifact = self._backend.put_state(file, self._step.shard)
+            self._add_to_last_gradient(self._step, self._final_artifact)
+
+    def sync(self, own: Message, metrics_json: str) -> Optional[List[Message]]:
+        """Ends the round, and loads the next model. Returns the messages of all shards, or None if
+        the job has ended without this sync. Raises ScriptRefused."""
+        has_changed = False
+        while messages := self._exchange(own, metrics_json):
+            _messages.check(messages)
+            has_changed |= any(each.updates for each in messages)
+            if not _messages.must_wait(own.kind, messages):
+                break
+            own = own._replace(updates=0)
+            metrics_json = "{}"
+        if has_changed or messages is None:
+            self._final_artifact = ""
+            self.load_model()
+        elif self._final_artifact:
+            self._add_to_last_gradient(self._step, self._final_artifact)
+        self._started_s = time.monotonic()
+        return messages
+
+    def _exchange(self, own: Message, metrics_json: str) -> Optional[List[Message]]:
+        if self.round == self._step.round:
+            if not self._step.is_after_end:
+                self._finish_step(own, metrics_json)
+            if self.round == self._step.round:
+                return None
+            self.journal.messages.append(list(map(Message.decode, self._step.sync_messages)))
+        messages = self.journal.messages[self.round - self.journal.round]
+        accepted = messages[self._step.shard].kind
+        if accepted is not own.kind:
+            raise ScriptRefused(
+                f"round {self.round} ended with {accepted.value}, but after a restart it ends with "
+                f"{own.kind.value}: keep counters in run.state, use run.position in the place of "
+                "enumerate, and let no sync depend on the time"
+            )
+        self.round += 1
+        return messages
+
+    def _finish_step(self, own: Message, metrics_json: str) -> None:
+        weights = self.weights
+        result = weights.contribution(self._step) if own.updates else weights.unchanged()
+        if self._step.gradient_digest:
+            self._island.from_first(lambda: self._compare(result))
+        else:
+            later = self._island.from_first(lambda: self._push(result, own, metrics_json))
+            self._steps.append(later)
+        self._steps.popleft()
+
+    def _compare(self, result: Contribution) -> None:
+        step = self._step
+        digest = result.file.sha256()
+        self._backend.send_digest(step.round, step.shard, digest, sketch=result.sketch)
+        if digest != step.gradient_digest:
+            _log.warning("raftgrid: the replay of round %d differs from the ledger", step.round)
+            if self._backend.is_paused():
+                raise SystemExit(exit_code.CANCELLED)
+
+    def _push(self, result: Contribution, own: Message, metrics_json: str) -> StepInfo:
+        """Returns the next step."""
+        step = self._step
+        # Even float64 keeps its bits with a weight of 1.
+        weight = own.updates if step.num_shards > 1 else min(own.updates, 1)
+        change = zlib.crc32(result.sketch) if any(result.sketch) else 0
+        compute_s = time.monotonic() - self._started_s
+        state = self._uploads.for_gradient(step.round)
+        if state is None:
+            state = self._uploads.store_now(step.round, self.journal.file_with_rounds(self._model))
+        info = GradientInfo(
+            weight or NEGLIGIBLE_WEIGHT,
+            metrics_json,
+            state,
+            rows=None,
+            compute_s=compute_s,
+            sketch=result.sketch,
+            sync_message=own._replace(change=change).encode(),
+        )
+        # A trainer gets its step again if the leader has withdrawn the gradient.
+        while step.round == self.round and not step.is_after_end:
+            pushed = self._backend.push(step, result.file, info)
+            if pushed.outcome is Outcome.REJECTED:
+                raise ScriptRefused(f"round {step.round} was rejected: {pushed.reason}")
+            step = self._next_step()
+        return step
+
+    def _next_step(self) -> StepInfo:
+        step = self._backend.next_step()
+        if step is None:
+            raise SystemExit(exit_code.CANCELLED)
+        return step
+
+    def _download(self, stored: Stored) -> Journal:
+        if not stored.artifact:
+            return Journal(stored.round, {})
+        file = self._backend.get_state(stored.artifact, self._step.shard)
+        return Journal.from_file(stored.round, file)
+
+    def _model(self, version: int) -> Params:
+        digest = self._step.model_digest if version == self._step.round else b""
+        return self.journal.carried_model(version) or self._trainer.model(version, digest)
+
+    def _hand_over(self) -> None:
+        """Lets a changed script resume the job in this round. It runs on another thread."""
+        step = self._step
+        journal = self.journal
+        if self._island.rank > 0:
+            return
+        if journal.round == step.round and journal.state:
+            artifact = self._backend.put_state(journal.file_of_state(), step.shard)
+            self._add_to_last_gradient(step, artifact)
+        if not self._backend.is_paused():
+            self._backend.wait_for_offers()
+
+    def _add_to_last_gradient(self, step: StepInfo, artifact: str) -> None:
+        if step.previous_digest:
+            self._backend.send_digest(step.round - 1, step.shard, step.previous_digest, artifact)

@@ -1,0 +1,304 @@
+"""`raftgrid.Run`: a plain PyTorch loop as one shard of a job."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Tuple, TypeVar
+
+from ..optimizer import Optimizer
+from . import _data, _generators
+from ._cursor import Cursor, start_persistent_workers
+from ._messages import Kind, Message
+from ._shard import EVERY_DEFAULT, Shard
+from ._weights import Averaging
+
+T = TypeVar("T")
+_Path = Tuple[int, ...]
+"""Names a loop or an epoch: (0, 3) is epoch 3 of the script's first loop, and (0, 3, 1) is the
+second loop in that epoch."""
+
+
+@dataclass
+class _Scope:
+    """The whole script, or one epoch. A new process runs its code again, up to the stored state."""
+
+    path: _Path = ()
+    epochs: int = 0
+    """How many its loop has."""
+    generators: _generators.States = field(default_factory=dict)
+    """At its start."""
+    means: List[float] = field(default_factory=list)
+    """What `Run.mean` has returned, outside of the loops in it."""
+    loops: int = 0
+    """How many have begun in it."""
+
+
+class _Loop(Iterable[T]):
+    """Has the length of its items, for progress bars."""
+
+    def __init__(self, items: Any, begin: Callable[[], Iterator[T]]) -> None:
+        self._items = items
+        self._begin = begin
+
+    def __iter__(self) -> Iterator[T]:
+        return self._begin()
+
+    def __len__(self) -> int:
+        return len(self._items)
+
+
+class Run(Shard):
+    """Makes a loop one shard of a job, and restores all that it is given after a crash::
+
+        run = raftgrid.Run(model, optimizer, scheduler=scheduler)
+        loader = DataLoader(run.shard_of(dataset), batch_size=32, shuffle=True)
+        for epoch in run.epochs(10):
+            for batch in run.batches(loader):
+                ...
+            validate(model)  # has the job's model
+
+    The shards train on their own, and then average their models. With one shard, and without a
+    cluster, the script keeps the bits that it has without these lines.
+
+    Source: Stich, "Local SGD Converges Fast and Communicates Little", 2019, arXiv:1805.09767.
+
+    Args:
+        model: a module on its device, or a list of modules or tensors.
+        objects, named: all else that the loop changes. Modules, tensors and the parameters of
+            optimizers are averaged. Optimizers, random generators and other objects with
+            `state_dict` and `load_state_dict` belong to the shard.
+        every: updates between two syncs. An update is a batch with a step of a given optimizer, or
+            any batch if there is none.
+        outer: makes the next model from the shards' mean change, such as `raftgrid.DiLoCo()`. The
+            default is the mean of their models, weighted by their updates.
+        bits: 32, 16, 8 or 4 for each weight in a sync.
+        trained_later: layers or parameters of `model` that are frozen now, and change later.
+
+    Raises:
+        ScriptRefused: an argument or a setting of the job can't work. The job isn't retried. The
+            loops, `sync` and `mean` raise it too, as when the weights aren't finite.
+        SystemExit: the task must stop. The same methods raise it.
+    """
+
+    def __init__(
+        self,
+        model: Any,
+        *objects: Any,
+        every: int = EVERY_DEFAULT,
+        outer: Optional[Optimizer] = None,
+        bits: int = 32,
+        trained_later: Any = (),
+        **named: Any,
+    ) -> None:
+        numbered = {f"argument_{number}": each for number, each in enumerate(objects, 2)}
+        declared = {"model": model, **numbered, **named}
+        super().__init__(every, Averaging(outer, bits, trained_later), declared)
+        self.position = 0
+        """The number of the current batch in its loop, from 0. Unlike `enumerate`, it is right
+        after a crash."""
+        self._scopes = [_Scope()]
+        self._cursor: Optional[Cursor] = None
+        """Of the current loop over batches."""
+        self._has_stepped = False
+        """In the current batch."""
+        self._has_unsynced_batches = False
+        self._has_skipped_epochs = False
+        self._loader_generators = _generators.OfLoaders()
+        self._declared.add("generators of loaders", self._loader_generators)
+        for optimizer in self._declared.optimizers:
+            # Accelerate wraps optimizers.
+            getattr(optimizer, "optimizer", optimizer).register_step_post_hook(self._count_update)
+        self._join()
+        if self._target is not None:
+            self._restore()
+
+    def epochs(self, count: int) -> Iterable[int]:
+        """Like `range(count)`. After a crash, it begins with the epoch of the stored state."""
+        if not hasattr(count, "__index__"):
+            self._refuse("run.epochs takes the number of all epochs: write run.epochs(10)")
+        return _Loop(range(count), lambda: self._epochs(count))
+
+    def batches(self, loader: Iterable[T]) -> Iterable[T]:
+        """Yields the items of any iterable, such as a `DataLoader`, a `zip` or `range(steps)`.
+
+        It syncs between two of them, and waits for all shards after the last one. After a crash,
+        it loads and drops the items that the stored state has used.
+        """
+        _data.interleave_if_shuffled(loader)
+        return _Loop(loader, lambda: self._batches(loader))
+
+    def sync(self) -> None:
+        """Replaces the model by the job's next one. Call it on all shards: before an evaluation or
+        a save inside the loop over batches, and after a `break`."""
+        if self._target is None:
+            self._has_unsynced_batches = True
+            self._sync(Kind.EVALUATION)
+
+    def mean(self, value: Any) -> float:
+        """Returns the mean of a number over all shards and ranks, for a common decision. All must
+        call it at the same place. It takes a round, and leaves the model alone."""
+        means = self._scopes[-1].means
+        if self._target is not None:
+            recorded = self._stored_scope(len(self._scopes) - 1).means
+            mean = recorded[len(means)] if len(means) < len(recorded) else float(value)
+        else:
+            of_ranks = self._trainer.island.gather(float(value))
+            messages = self._exchange(Message(Kind.MEAN, value=sum(of_ranks) / len(of_ranks)))
+            mean = sum(each.value for each in messages) / len(messages)
+        if self._cursor is None:
+            means.append(mean)
+        return mean
+
+    def _epochs(self, count: int) -> Iterator[int]:
+        loop = self._begin_loop()
+        if loop is None:
+            return
+        depth = len(self._scopes)
+        try:
+            for epoch in range(self._first_epoch(count), count):
+                self._begin_epoch(depth, (*loop, epoch), count)
+                if self._needs_state():
+                    self._keep(self._capture(self._place(self._scopes[-1].path), with_model=True))
+                yield epoch
+                self._end_epoch()
+                if self._has_ended:
+                    return
+            self._begin_epoch(depth, (*loop, count), count)
+            self._keep_final(self._place(self._scopes[-1].path))
+        finally:
+            del self._scopes[depth:]
+
+    def _first_epoch(self, count: int) -> int:
+        if self._target is None or self._rounds is None:
+            return 0
+        stored = self._stored_scope(len(self._scopes))
+        epoch = stored.path[-1]
+        if epoch > count or (self._rounds.is_replay and stored.epochs != count):
+            self._refuse(
+                f"the stored state is in epoch {epoch} of {stored.epochs}, but the loop now has "
+                f"{count}: pass the number of all epochs, and remove the script's own resume"
+            )
+        self._has_skipped_epochs = epoch > 0
+        return epoch
+
+    def _begin_epoch(self, depth: int, path: _Path, count: int) -> None:
+        generators = self._declared.generators
+        if self._target is not None and self._target["path"] == path:
+            self._arrive()
+        elif self._target is not None:
+            _generators.restore(self._stored_scope(depth).generators, generators)
+        self._scopes[depth:] = [_Scope(path, count, _generators.capture(generators))]
+        self._has_stepped = False
+
+    def _end_epoch(self) -> None:
+        if self._target is not None:
+            self._refuse_other_loops()
+        # Its code has trained without `batches`, or has left them early.
+        self._has_unsynced_batches |= self._scopes[-1].loops == 0
+        if self._has_unsynced_batches or self._updates:
+            self._sync(Kind.EPOCH)
+
+    def _batches(self, loader: Any) -> Iterator[Any]:
+        loop = self._begin_loop()
+        if loop is None:
+            return
+        cursor = self._open(loader, loop)
+        self._cursor = cursor
+        try:
+            yield from self._train(cursor, loop, _length(loader))
+        finally:
+            if self._cursor is cursor:
+                self._cursor = None
+        self._sync(Kind.EPOCH)
+        if len(self._scopes) == 1:
+            self._keep_final(self._place(loop, cursor))
+
+    def _open(self, loader: Any, loop: _Path) -> Cursor:
+        cursor = Cursor(loader, self._declared.generators)
+        self._loader_generators.attach(loop[-1], loader)
+        if self._has_skipped_epochs:
+            self._has_skipped_epochs = False
+            start_persistent_workers(loader)
+        if self._target is not None:
+            if self._target["path"] != loop:
+                self._refuse_other_loops()
+            with self._refusals():
+                cursor.seek(self._target["position"], self._target["marks"])
+            self._arrive()
+        return cursor
+
+    def _train(self, cursor: Cursor, loop: _Path, length: Optional[int]) -> Iterator[Any]:
+        has_synced = False
+        while not self._has_ended:
+            state = None
+            if self._needs_state() and cursor.fetched != length:
+                state = self._capture(self._place(loop, cursor), with_model=not has_synced)
+            try:
+                batch = next(cursor)
+            except StopIteration:
+                return
+            # Behind the last batch, a new process would find an empty loop.
+            if state is not None:
+                self._keep(state)
+            self.position = cursor.fetched - 1
+            self._has_stepped = False
+            self._has_unsynced_batches = True
+            yield batch
+            if self._cursor is not cursor:
+                self._refuse(
+                    "two loops over run.batches overlap: write run.batches(zip(a, b)), "
+                    "and use a plain loop for an evaluation"
+                )
+            if not self._declared.optimizers:
+                self._updates += 1
+            has_synced = self._updates >= self._every and cursor.fetched != length
+            if has_synced:
+                self._sync(Kind.STEPS)
+
+    def _count_update(self, *_: Any) -> None:
+        if not self._has_stepped:
+            self._has_stepped = True
+            self._updates += 1
+
+    def _sync(self, kind: Kind) -> None:
+        # A batch can change the model without an optimizer, as that of a batch norm does.
+        if self._has_unsynced_batches:
+            self._updates = max(self._updates, 1)
+        self._has_unsynced_batches = False
+        self._has_stepped = False
+        super()._sync(kind)
+
+    def _begin_loop(self) -> Optional[_Path]:
+        """Returns None if the loop is empty: the job or the stored state is behind it."""
+        scope = self._scopes[-1]
+        loop = (*scope.path, scope.loops)
+        scope.loops += 1
+        is_behind = self._target is not None and self._target["path"][: len(loop)] != loop
+        return None if is_behind or self._has_ended else loop
+
+    def _place(self, path: _Path, cursor: Optional[Cursor] = None) -> Dict[str, Any]:
+        return {
+            "path": path,
+            "scopes": [vars(scope) for scope in self._scopes],
+            "position": cursor.fetched if cursor else 0,
+            "marks": cursor.marks() if cursor else {},
+        }
+
+    def _stored_scope(self, depth: int) -> _Scope:
+        assert self._target is not None
+        if depth >= len(self._target["scopes"]):
+            self._refuse_other_loops()
+        return _Scope(**self._target["scopes"][depth])
+
+    def _refuse_other_loops(self) -> None:
+        self._refuse(
+            "the script has other loops than its stored state: "
+            "call run.epochs and run.batches in the same order at each start"
+        )
+
+
+def _length(loader: Any) -> Optional[int]:
+    try:
+        return len(loader)
+    except TypeError:
+        return None

@@ -1,0 +1,300 @@
+"""What a plain loop, `Trainer` and Lightning have in common."""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import logging
+import os
+import sys
+from pathlib import Path
+from typing import Any, Dict, Iterator, List, Mapping, NoReturn, Optional
+
+import torch
+
+from .._trainer.reports import metrics_json
+from .._trainer.trainer import Trainer
+from ..errors import ScriptRefused, TensorFileError
+from ..job import connect
+from . import _data, _generators, _messages, _parts
+from ._declared import Declared
+from ._files import Output
+from ._messages import Kind, Message
+from ._parts import Parts
+from ._rounds import Rounds
+from ._weights import Averaging, Weights
+
+EVERY_DEFAULT = 50
+_log = logging.getLogger("raftgrid")
+_joined_processes: set[int] = set()
+
+
+class Shard:
+    """The part of a training that this process computes. Without a train job it is the only shard,
+    and nothing is synced or stored.
+
+    A subclass says where its loop syncs, and where a new process can continue it.
+    """
+
+    def __init__(self, every: int, averaging: Averaging, declared: Mapping[str, Any]) -> None:
+        self._trainer = Trainer(connect())
+        self._every = every
+        self._averaging = averaging
+        self._declared = Declared()
+        self._rounds: Optional[Rounds] = None
+        self._updates = 0
+        """Since the last sync of the model."""
+        self._has_ended = False
+        """The job has ended before this script's loop."""
+        self._target: Optional[Dict[str, Any]] = None
+        """The place of the stored state in the loop, until the script has reached it."""
+        self._fingerprint: Optional[List[float]] = None
+        self._metrics: Dict[str, List[Any]] = {}
+        info = self._trainer.backend.info
+        self._is_in_job = not self._trainer.is_local and info.num_shards > 0
+        self._folder = Path.cwd()
+        self._outputs = {name: Output(self._folder / name) for name in info.outputs}
+        with self._refusals():
+            if not isinstance(every, int) or every < 1:
+                raise ScriptRefused(f"every is {every!r}: it must be a whole number above 0")
+            averaging.rule()
+            for name, value in declared.items():
+                self._declared.add(name, value)
+
+    @property
+    def shard(self) -> int:
+        """The shard of this process, from 0."""
+        task_id = self._trainer.backend.info.task_id
+        return int(task_id.rpartition("-")[2]) if self._is_in_job else 0
+
+    @property
+    def num_shards(self) -> int:
+        """The number of shards of the job."""
+        return self._trainer.backend.info.num_shards if self._is_in_job else 1
+
+    @property
+    def is_main(self) -> bool:
+        """True in exactly one process: rank 0 of shard 0. Its files become the job's outputs."""
+        return self.shard == 0 and self._trainer.island.rank == 0
+
+    @property
+    def state(self) -> Dict[Any, Any]:
+        """Values of this shard that survive a crash, such as the best accuracy so far. They may be
+        numbers, strings, tensors, arrays, lists and dicts."""
+        return self._declared.values
+
+    def shard_of(self, data: Any) -> Any:
+        """Returns this shard's part of the data. The shards together have each row once.
+
+        Call it after any filtering or packing, and before the loader. The ranks of a trainer get
+        the same part, which their `DistributedSampler` splits.
+
+        Args:
+            data: must be the same in every process. The first call reads some rows to check that.
+                A tensor or an array gives a slice, and a stream every S-th row. Another data set
+                gives consecutive rows, or every S-th one to a `DataLoader` with `shuffle=True`.
+
+        Raises:
+            ScriptRefused: `data` is a loader or a dict.
+        """
+        if isinstance(data, (torch.utils.data.DataLoader, Mapping)):
+            self._refuse("run.shard_of takes a data set: write DataLoader(run.shard_of(dataset))")
+        if self._is_in_job and self._fingerprint is None:
+            self._fingerprint = _data.fingerprint(data)
+        return _data.split(data, self.shard, self.num_shards)
+
+    def record(self, **metrics: Any) -> None:
+        """Adds numbers to the job's curves, which show their means for each round. It doesn't wait
+        for the device of a tensor."""
+        for name, value in metrics.items() if self._is_in_job else ():
+            plain = value.detach().clone() if isinstance(value, torch.Tensor) else value
+            self._metrics.setdefault(name, []).append(plain)
+
+    def _join(self) -> None:
+        """Offers the declared modules to the job, loads its model, and finds the stored state."""
+        if not self._is_in_job:
+            return
+        if os.getpid() in _joined_processes:
+            self._refuse("a job has one model: make one Run, and pass all modules to it")
+        _joined_processes.add(os.getpid())
+        with self._refusals():
+            self._rounds = Rounds(self._trainer, self._offer_weights())
+            self._rounds.load_model()
+        if state := self._rounds.journal.state:
+            self._target = _parts.to_values(state[self._of_rank("place")])
+        atexit.register(self._check_end, os.getpid())
+
+    def _offer_weights(self) -> Weights:
+        later = self._averaging.trained_later
+        later = [later] if isinstance(later, (torch.nn.Module, torch.Tensor)) else list(later)
+        # A moving average changes without gradients.
+        later += list(self._declared.modules.values())[1:]
+        module = self._declared.as_one_module()
+        return Weights(self._trainer, module, self._averaging._replace(trained_later=later))
+
+    def _sync(self, kind: Kind) -> None:
+        """Replaces the model by the job's next one."""
+        messages = self._exchange(Message(kind, self._updates))
+        self._updates = 0
+        changes = [each.change for each in messages if each.change]
+        if self._rounds and self._rounds.round == 1 and len(set(changes)) < len(changes):
+            _log.warning(
+                "raftgrid: several shards train on the same batches: "
+                "use run.shard_of(dataset), or add run.shard to the seed of the data"
+            )
+
+    def _exchange(self, own: Message) -> List[Message]:
+        """Returns the messages of all shards, or only `own` if there are no more rounds."""
+        if self._rounds is None or self._has_ended:
+            return [own]
+        metrics = self._take_metrics()
+        with self._refusals():
+            messages = self._rounds.sync(own._replace(data=self._fingerprint or ()), metrics)
+        if messages is None:
+            self._has_ended = True
+            _log.warning(
+                "raftgrid: shard %d stops with the model of round %d, "
+                "because another script has ended or the job was stopped",
+                self.shard,
+                self._rounds.round,
+            )
+        return messages or [own]
+
+    def _take_metrics(self) -> str:
+        means = {name: _mean(values) for name, values in self._metrics.items()}
+        self._metrics = {}
+        return metrics_json(means)
+
+    def _needs_state(self) -> bool:
+        is_training = self._target is None and not self._has_ended
+        return self._rounds is not None and is_training and not self._rounds.has_state
+
+    def _capture(self, place: Dict[str, Any], with_model: bool) -> Parts:
+        """Returns the state of all ranks.
+
+        place: what a subclass needs to continue here. A new process gets it as `_target`.
+        with_model: the script may have changed the model since the last sync.
+        """
+        assert self._rounds is not None
+        values = {
+            "declared": self._declared.state_dict(),
+            "weights": self._rounds.weights.state_dict(with_model),
+            "generators": _generators.capture(self._declared.generators),
+            "updates": self._updates,
+            "data": self._fingerprint or [],
+        }
+        with self._refusals():
+            own = {
+                self._of_rank("place"): _parts.of_values(place),
+                self._of_rank("values"): _parts.of_values(values),
+            }
+        state = {
+            name: part for each in self._trainer.island.gather(own) for name, part in each.items()
+        }
+        for name, output in self._own_outputs().items():
+            state[f"output {name}"] = output.save()
+        return state
+
+    def _keep(self, state: Parts) -> None:
+        assert self._rounds is not None
+        self._rounds.keep(state)
+
+    def _keep_final(self, place: Dict[str, Any]) -> None:
+        """Call it behind a loop that has run to its end."""
+        if self._rounds is not None and not self._has_ended:
+            self._rounds.keep_final(self._capture(place, with_model=True))
+
+    def _restore(self) -> Dict[str, Any]:
+        """Loads the stored state, and returns its values. The generators stay as they are, so that
+        the code before the loop draws the same numbers in each process."""
+        assert self._rounds is not None
+        self._restore_outputs()
+        values = _parts.to_values(self._rounds.journal.state[self._of_rank("values")])
+        self._rounds.load_model()
+        self._rounds.weights.load_state_dict(values["weights"])
+        self._declared.load_state_dict(values["declared"])
+        self._updates = values["updates"]
+        return values
+
+    def _restore_outputs(self, only: Optional[str] = None) -> None:
+        assert self._rounds is not None
+        with self._refusals():
+            for name, output in self._own_outputs().items():
+                saved = self._rounds.journal.state.get(f"output {name}")
+                if saved and only in (None, name):
+                    output.restore(saved)
+        self._trainer.island.gather(None)  # the other ranks may read the files
+
+    def _arrive(self, with_generators: bool = True) -> None:
+        """Continues at `_target`. It undoes what the code on the way there has changed."""
+        assert self._rounds is not None
+        values = self._restore()
+        # Without a replay, the user has changed the script.
+        if self._rounds.is_replay and not _data.are_equal(values["data"], self._fingerprint or ()):
+            self._refuse(str(_messages.different_data("the data set differs after a restart")))
+        if with_generators:
+            _generators.restore(values["generators"], self._declared.generators)
+        self._metrics = {}
+        self._target = None
+
+    def _keep_folder(self, name: str, folder: str) -> None:
+        """Makes a folder of a framework a part of the state, also if it is no output of the job."""
+        path = Path(folder).resolve()
+        if not any(path.is_relative_to(output.root) for output in self._outputs.values()):
+            self._outputs[name] = Output(path)
+
+    def _own_folder(self, folder: str) -> str:
+        """Returns where this shard writes checkpoints. Only the main shard writes outside of its
+        task's folder, because all shards may see the same storage there."""
+        is_local = "://" not in folder and Path(folder).resolve().is_relative_to(self._folder)
+        if self.shard == 0 or is_local:
+            return folder
+        return str(self._folder / f"shard-{self.shard}" / Path(folder).name)
+
+    def _own_outputs(self) -> Dict[str, Output]:
+        return self._outputs if self._trainer.island.rank == 0 else {}
+
+    def _of_rank(self, name: str) -> str:
+        return f"{name} of rank {self._trainer.island.rank}"
+
+    def _check_end(self, pid: int) -> None:
+        """The end of a script completes its job. That must not happen by mistake."""
+        assert self._rounds is not None
+        backend = self._trainer.backend
+        has_crashed = hasattr(sys, "last_value")
+        if pid != os.getpid() or has_crashed or backend.should_stop():
+            return
+        if self._target is not None or self._rounds.is_replay:
+            backend.report_refusal(
+                f"after a restart, the script of shard {self.shard} ended before it had reached "
+                "the job's round: loop over run.epochs, and remove the script's own resume"
+            )
+        elif self._updates and not self._has_ended:
+            _log.warning(
+                "raftgrid: the job's model lacks the last %d updates of shard %d: "
+                "call run.sync() after a break",
+                self._updates,
+                self.shard,
+            )
+
+    def _refuse(self, reason: str) -> NoReturn:
+        self._report(reason)
+        raise ScriptRefused(reason)
+
+    @contextlib.contextmanager
+    def _refusals(self) -> Iterator[None]:
+        """Tells the job of an error that every retry would have, too."""
+        try:
+            yield
+        except (ScriptRefused, TensorFileError) as error:
+            self._report(str(error))
+            raise
+
+    def _report(self, reason: str) -> None:
+        if self._is_in_job:
+            self._trainer.backend.report_refusal(f"the script of shard {self.shard}: {reason}")
+
+
+def _mean(values: List[Any]) -> Any:
+    wide = [each.float() if isinstance(each, torch.Tensor) else each for each in values]
+    return sum(wide) / len(wide)

@@ -1,0 +1,165 @@
+"""The tensors of a script that the shards average."""
+
+from __future__ import annotations
+
+from typing import Any, Dict, Mapping, NamedTuple, Optional
+
+import numpy as np
+import torch
+
+from .._aggregation.round_rule import RoundRule
+from .._common.limits import SKETCHED_VALUES
+from .._tensors import frozen, gradient_encoding, sketch, tensor_file, torch_module
+from .._tensors.tensor_file import File, Params
+from .._trainer.backend import StepInfo
+from .._trainer.trainer import Trainer
+from ..errors import ScriptRefused
+from ..optimizer import Average, FedAvg, Optimizer
+
+_ENCODINGS = {32: None, 16: "BF16", 8: "I8", 4: "I4"}
+
+
+class Averaging(NamedTuple):
+    """The options of `Run` that decide the job's model."""
+
+    outer: Optional[Optimizer] = None
+    bits: int = 32
+    trained_later: Any = ()
+
+    def rule(self) -> RoundRule:
+        """Raises ScriptRefused."""
+        if self.bits not in _ENCODINGS:
+            raise ScriptRefused(f"bits is {self.bits!r}: use 32, 16, 8 or 4")
+        mean = Average() if self.bits == 32 else FedAvg()
+        update_bits = self.bits if self.bits < 16 else 0
+        try:
+            return RoundRule(self.outer or mean, update_bits=update_bits, pins_shards=True)
+        except TypeError as error:
+            raise ScriptRefused(f"invalid `outer`: {error}") from None
+
+
+class Contribution(NamedTuple):
+    file: File
+    sketch: bytes = b""
+    """Of the change since the last sync."""
+
+
+class Weights:
+    """Offers the module as the job's first model. All ranks must call its methods together."""
+
+    def __init__(self, trainer: Trainer, module: Any, averaging: Averaging) -> None:
+        rule = averaging.rule()
+        self._trainer = trainer
+        self._module = module
+        self._sends_weights = isinstance(rule.optimizer, Average)
+        self._encoding = _ENCODINGS[averaging.bits]
+        self._frozen = set(frozen.select(module, averaging.trained_later))
+        self._names: list[str] = []
+        """Of the tensors in the job's model."""
+        trainer.init_model(module, rule, averaging.trained_later, None)
+
+    def load(self, model: Params) -> None:
+        """Keeps the gradients, which the script may be accumulating."""
+        torch_module.reshard(self._module)
+        gradients = {parameter: parameter.grad for parameter in self._module.parameters()}
+        torch_module.fill(self._module, model, self._frozen)
+        for parameter, gradient in gradients.items():
+            parameter.grad = gradient
+        self._names = list(model)
+
+    def unchanged(self) -> Contribution:
+        return Contribution(tensor_file.to_file(gradient_encoding.unchanged(self._names)))
+
+    def contribution(self, step: StepInfo) -> Contribution:
+        """Only that of rank 0 has values. Raises ScriptRefused."""
+        self._trainer.check_noise_is_secret()
+        self._trainer.check_frozen(step, self._module)
+        model = self._trainer.model(step.model_version, step.model_digest)
+        own = torch_module.values(self._module, model, self._frozen)
+        if wrong := tensor_file.difference(model, own):
+            raise ScriptRefused(f"the model has changed its shape: {wrong}; build it before Run")
+        self._check_ranks_agree(own)
+        if self._trainer.island.rank > 0:
+            return self.unchanged()
+        if wrong := tensor_file.not_finite(own):
+            raise ScriptRefused(
+                f"the training has diverged in round {step.round}: {wrong}; "
+                "lower the learning rate, and resume the job from an earlier round"
+            )
+        loaded = {**model, **torch_module.as_loaded(self._module, model)}
+        changes = {name: _sample(loaded[name]) - _sample(own[name]) for name in self._parameters()}
+        return Contribution(self._file(model, loaded, own), sketch.of_contribution(changes))
+
+    def _file(self, model: Params, loaded: Params, own: Params) -> File:
+        """loaded: `model` after the rounding to the dtypes of the module."""
+        parameters = self._parameters()
+        values: Dict[str, Any] = {}
+        for name in model:
+            if name in parameters and self._sends_weights:
+                # The job's model keeps the digits that 16 bits can't hold, so small steps add up.
+                was_rounded = loaded[name] is not model[name]
+                lost = loaded[name] - model[name] if was_rounded else None
+                values[name] = own[name] if lost is None else np.asarray(own[name] - lost)
+            elif name in parameters and parameters[name].requires_grad:
+                values[name] = tensor_file.Delta(loaded[name], own[name])
+            else:
+                change = gradient_encoding.change(loaded[name], own[name])
+                values[name + gradient_encoding.CHANGE_SUFFIX] = change
+        if self._encoding is None:
+            return tensor_file.to_file(values)
+        return gradient_encoding.encode_to_file(values, self._encoding)
+
+    def _check_ranks_agree(self, own: Params) -> None:
+        replicated = {
+            name: own[name]
+            for name, parameter in self._parameters().items()
+            if parameter.requires_grad and not torch_module.is_sharded(parameter)
+        }
+        self._trainer.island.check_equal("values", replicated)
+
+    def state_dict(self, with_model: bool) -> Dict[str, Any]:
+        """Returns what the job's model doesn't say about this rank's module.
+
+        with_model: the script may have changed its tensors since the last sync.
+        """
+        torch_module.reshard(self._module)
+        parameters = self._parameters()
+        known = set() if with_model else set(self._names)
+        return {
+            "tensors": {
+                name: _local(each).cpu()
+                for name, each in self._tensors().items()
+                if name not in known
+            },
+            "gradients": {name: each.grad for name, each in parameters.items()},
+            "requires_grad": {name: each.requires_grad for name, each in parameters.items()},
+            "training": {name: each.training for name, each in self._module.named_modules()},
+        }
+
+    def load_state_dict(self, state: Mapping[str, Any]) -> None:
+        """Call `load` first."""
+        tensors = self._tensors()
+        for name, value in state["tensors"].items():
+            _local(tensors[name]).copy_(value)
+        for name, parameter in self._parameters().items():
+            gradient = state["gradients"][name]
+            parameter.requires_grad_(state["requires_grad"][name])
+            parameter.grad = None if gradient is None else gradient.to(parameter.device)
+        for name, each in self._module.named_modules():
+            each.training = state["training"].get(name, each.training)
+
+    def _parameters(self) -> Dict[str, Any]:
+        return torch_module.parameters(self._module, self._frozen)
+
+    def _tensors(self) -> Dict[str, Any]:
+        return {**self._parameters(), **torch_module.buffers(self._module, self._frozen)}
+
+
+def _local(tensor: torch.Tensor) -> torch.Tensor:
+    """Returns a view of the values that this rank has."""
+    return tensor.detach().to_local() if torch_module.is_sharded(tensor) else tensor.detach()
+
+
+def _sample(array: np.ndarray) -> np.ndarray:
+    stride = array.size // SKETCHED_VALUES | 1  # odd, or all samples may be in one column
+    return array.flat[::stride]

@@ -1,0 +1,59 @@
+"""A script with Lightning, before and after its port."""
+
+from pathlib import Path
+
+import lightning as L
+import torch
+from lightning.pytorch.callbacks import EarlyStopping, ModelCheckpoint
+from torch.optim.lr_scheduler import ReduceLROnPlateau, StepLR
+from torch.utils.data import DataLoader
+from toy_training import Classifier, Points, note
+
+from raftgrid.lightning import Rounds
+
+QUIET = {"enable_progress_bar": False, "enable_model_summary": False, "accelerator": "cpu"}
+
+
+class Module(L.LightningModule):
+    def __init__(self, dtype, sgd, plateau):
+        super().__init__()
+        self.classifier = Classifier(dtype, dropout=0.0 if sgd else 0.2)
+        self.sgd = sgd
+        self.plateau = plateau
+
+    def training_step(self, batch):
+        return self.classifier(**batch)["loss"]
+
+    def validation_step(self, batch):
+        loss = self.training_step(batch)
+        self.log("held_out", loss + self.current_epoch, batch_size=32)
+        if not self.trainer.sanity_checking:
+            note("evaluations.txt", self.global_step, loss.item())
+
+    def configure_optimizers(self):
+        if self.sgd:
+            return torch.optim.SGD(self.parameters(), 0.05)
+        adam = torch.optim.Adam(self.parameters(), 0.05)
+        scheduler = ReduceLROnPlateau(adam, patience=0) if self.plateau else StepLR(adam, 1, 0.7)
+        return {"optimizer": adam, "lr_scheduler": {"scheduler": scheduler, "monitor": "held_out"}}
+
+
+def script(ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, **traps):
+    """traps: `noise`, `plateau`, `patience`, `resumes`, and arguments of the `Trainer`."""
+    L.seed_everything(1)
+    model = Module(dtype, sgd, traps.pop("plateau", False))
+    data = Points(rows, noise=traps.pop("noise", 0.0))
+    best = ModelCheckpoint(monitor="held_out")
+    callbacks = [best, EarlyStopping("held_out", patience=traps.pop("patience", 99))]
+    loader = DataLoader(data, batch_size=4, shuffle=True)
+    checkpoint = None
+    if ported:
+        run = Rounds(model, every=every)
+        loader = run.loader(DataLoader(run.shard_of(data), batch_size=4, shuffle=True))
+        callbacks.append(run)
+        checkpoint = run.checkpoint if traps.pop("resumes", True) else None
+    trainer = L.Trainer(max_epochs=epochs, callbacks=callbacks, **QUIET, **traps)
+    trainer.fit(model, loader, DataLoader(Points(32, seed=1), batch_size=32), ckpt_path=checkpoint)
+    if trainer.is_global_zero:
+        note("best.txt", Path(best.best_model_path).name, Path(best.best_model_path).exists())
+        torch.save(model.classifier.state_dict(), "final.pt")

@@ -1,0 +1,254 @@
+"""Loops of other shapes with `raftgrid.Run`, and the mistakes that it finds."""
+
+import pytest
+
+pytest.importorskip("torch")
+
+import copy
+import itertools
+import os
+from functools import partial
+from pathlib import Path
+
+import numpy as np
+import plain_script
+import torch
+from forked_jobs import assert_same_files, fork
+from torch import nn
+from torch.utils.data import DataLoader, random_split
+from toy_training import Points, note
+
+import raftgrid
+from raftgrid import RaftgridError, ScriptRefused
+from raftgrid.pytorch import _data, _parts
+from raftgrid.pytorch._files import Output
+from raftgrid.selftest import _loop_checks
+from raftgrid.selftest._folder_job import AFTER_END
+
+
+def begin(**options):
+    """Returns a run, its model, and a function that makes one update."""
+    torch.manual_seed(0)
+    model = nn.Sequential(nn.Linear(3, 3), nn.BatchNorm1d(3), nn.Linear(3, 1))
+    optimizer = torch.optim.Adam(model.parameters(), 0.1)
+    run = raftgrid.Run(model, optimizer, **{"every": 2, **options})
+
+    def update():
+        optimizer.zero_grad()
+        loss = (model(torch.randn(4, 3)) - run.shard - 1).square().mean()
+        loss.backward()
+        optimizer.step()
+        return loss.item()
+
+    return run, model, update
+
+
+def endless_with_break(_):
+    run, model, update = begin()
+    for step in run.batches(itertools.count()):
+        if step % 5 == 0:
+            run.sync()
+            torch.save(model.state_dict(), f"step-{step}.pt")
+        update()
+        if step == 12:
+            break
+    run.sync()
+    torch.save(model.state_dict(), "final.pt")
+
+
+def two_phases_with_means(_):
+    run, model, update = begin(outer=raftgrid.DiLoCo(), bits=4)
+    before = run.mean(run.shard)
+    for _ in run.epochs(2):
+        update()
+    for epoch in run.epochs(3):
+        offset = run.mean(epoch + run.shard)
+        for _ in run.batches(zip(range(4), "abcd")):
+            loss = update()
+        note("means.txt", before, offset, run.mean(loss))
+    torch.save(model.state_dict(), "final.pt")
+
+
+def updates_by_hand_with_average(_):
+    torch.manual_seed(0)
+    model = nn.Linear(3, 1)
+    average = copy.deepcopy(model).requires_grad_(False)
+    generator = np.random.default_rng(0)
+    run = raftgrid.Run(model, every=2, average=average, generator=generator)
+    for _ in run.batches(range(15)):
+        model.weight.data += generator.random() * run.shard
+        average.weight.lerp_(model.weight.data, 0.5)
+    assert average.weight.min() > 1, "it has learned from shard 1"
+    torch.save(average.state_dict(), "final.pt")
+
+
+def two_models_and_a_loss_with_parameters(_):
+    torch.manual_seed(0)
+    models = [nn.Linear(3, 3), nn.Linear(3, 1)]
+    scale = torch.ones((), requires_grad=True)
+    optimizers = [torch.optim.Adam([*each.parameters(), scale], 0.1) for each in models]
+    run = raftgrid.Run(models, optimizers, every=2)
+    for _ in run.batches(range(15)):
+        for optimizer in optimizers:
+            optimizer.zero_grad()
+            (scale * models[1](models[0](torch.randn(3))) - run.shard).square().backward()
+            optimizer.step()
+    torch.save([*models, scale], "final.pt")
+
+
+def one_shard_is_much_longer(_):
+    run, model, update = begin(every=1)
+    for _ in run.epochs(2):
+        for _ in run.batches(range(40 if run.shard else 2)):
+            loss = update()
+        note("losses.txt", loss)
+    torch.save(model.state_dict(), "final.pt")
+
+
+def another_shard_ends_first(_):
+    run, model, update = begin()
+    for _ in run.batches(range(6) if run.shard else itertools.count()):
+        update()
+        if run.shard and run.position == 4:
+            run.sync()
+            break
+    torch.save(model.state_dict(), "final.pt")
+
+
+@pytest.mark.parametrize(
+    "script, kills",
+    [
+        (endless_with_break, [1, 4, 5]),
+        (two_phases_with_means, [1, 3, 6, 8, 11]),
+        (updates_by_hand_with_average, [3]),
+        (two_models_and_a_loss_with_parameters, [3]),
+        (one_shard_is_much_longer, [20, 38, 40]),
+        (another_shard_ends_first, [2]),
+    ],
+    ids=lambda it: getattr(it, "__name__", ""),
+)
+def test_ordinary_loops_survive_kills_and_end_with_one_model(jobs, script, kills):
+    calm = jobs.port(script, 2)
+    assert_same_files(calm.folders[0], jobs.port(script, 2, [*kills, AFTER_END]).folders[0])
+    for path in calm.folders[0].glob("losses.txt"):
+        path.unlink()
+    assert_same_files(calm.folders[0], calm.folders[1])
+
+
+def only_main_takes_a_mean(_):
+    run, _, update = begin()
+    for _ in run.batches(range(4)):
+        loss = update()
+        if run.is_main:
+            run.mean(loss)
+
+
+def splits_without_seed(_):
+    torch.seed()
+    data, _ = random_split(Points(100), [80, 20])
+    run, _, update = begin()
+    for _ in run.batches(DataLoader(run.shard_of(data), batch_size=8)):
+        update()
+
+
+def resumes_by_itself(_):
+    run, _, update = begin()
+    shared = Path("../finished epochs")
+    for _ in run.epochs(9 - (int(shared.read_text()) if shared.exists() else 0)):
+        update()
+        shared.write_text("2")
+
+
+def has_another_shape(_):
+    run = raftgrid.Run(nn.Linear(3, 1 + int(os.environ["RAFTGRID_JOB_SHARD"])))
+    list(run.batches(range(4)))
+
+
+def diverges(_):
+    run, model, _ = begin()
+    for _ in run.batches(range(4)):
+        model[0].bias.data += float("nan")
+
+
+def keeps_an_object(_):
+    run, _, _ = begin()
+    run.state["path"] = Path()
+    list(run.batches(range(4)))
+
+
+def ends_early_after_a_restart(_):
+    run, _, update = begin()
+    for _ in () if run.state else run.batches(range(9)):
+        run.state["loss"] = update()
+
+
+@pytest.mark.parametrize(
+    "script, shards, words",
+    [
+        (only_main_takes_a_mean, 2, "shard 1 is at a sync between two batches, but shard 0"),
+        (splits_without_seed, 2, "shard 1 has another data set"),
+        (splits_without_seed, 1, "the data set differs after a restart"),
+        (resumes_by_itself, 1, "remove the script's own resume"),
+        (has_another_shape, 2, "shard 1: .*don't fit the model"),
+        (diverges, 1, "diverged in round 0"),
+        (keeps_an_object, 1, "has a pathlib"),
+        (ends_early_after_a_restart, 1, "ended before it had reached the job's round"),
+        (lambda _: begin(evry=5), 1, "`evry` is no option"),
+    ],
+)
+def test_mistakes_are_refused_with_their_cause(jobs, script, shards, words):
+    with pytest.raises(RaftgridError, match=words):
+        jobs.port(script, shards, [2])
+
+
+@pytest.mark.parametrize(
+    "forgets, words", [("", "equal bits"), ("best", "differ: best.pt"), ("optimizer", "The replay")]
+)
+def test_the_selftest_finds_forgotten_state(tmp_path, forgets, words):
+    launch = partial(fork, partial(plain_script.script, True, forgets=forgets))
+    verdict = _loop_checks.compare_with_kills(tmp_path, launch, 2)
+    assert verdict.is_equal == (not forgets)
+    assert words in " ".join(verdict.lines)
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+def test_the_selftest_compares_with_the_original_and_the_seed_counts(tmp_path, seed):
+    port = partial(fork, partial(plain_script.script, True, seed=seed))
+    original = partial(fork, partial(plain_script.script, False, seed=1))
+    assert _loop_checks.compare_with_original(tmp_path, port, original).is_equal == (seed == 1)
+
+
+def test_without_a_cluster_the_port_equals_the_original(jobs):
+    alone = jobs.original(lambda _: plain_script.script(True))
+    assert_same_files(jobs.original(plain_script.script), alone)
+
+
+@pytest.mark.parametrize("shuffle, expected", [(False, [4, 5, 6]), (True, [1, 4, 7])])
+def test_only_a_loader_that_shuffles_gets_interleaved_rows(shuffle, expected):
+    loader = DataLoader(_data.split(list(range(10)), 1, 3), shuffle=shuffle)
+    assert len(loader) == 3
+    _data.interleave_if_shuffled(loader)
+    assert sorted(map(int, loader)) == expected
+
+
+def test_any_number_of_output_files_comes_back_and_a_log_goes_on(tmp_path):
+    output = Output(tmp_path / "old")
+    for folder in ("old", "new"):
+        (tmp_path / folder).mkdir()
+    for number in range(500):
+        (output.root / str(number)).write_text(f"file {number}")
+    with open(tmp_path / "new/7", "w") as log:
+        Output(tmp_path / "new").restore(output.save())
+        log.write(" goes on")
+    assert len(list((tmp_path / "new").iterdir())) == 500
+    assert (tmp_path / "new/7").read_text() == "file 7 goes on"
+
+
+@pytest.mark.parametrize("name", ["../outside", "/outside", "link/outside"])
+def test_a_stored_name_cannot_leave_its_output(tmp_path, name):
+    (tmp_path / "out").mkdir()
+    (tmp_path / "out/link").symlink_to(tmp_path)
+    hostile = _parts.pack({name: _parts.of_json(0), "/times": _parts.of_json({name: 0})})
+    with pytest.raises(ScriptRefused, match="isn't below"):
+        Output(tmp_path / "out").restore(hostile)
+    assert not (tmp_path / "outside").exists()

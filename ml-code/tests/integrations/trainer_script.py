@@ -1,0 +1,50 @@
+"""A script with the `Trainer` of Transformers, before and after its port."""
+
+import torch
+from toy_training import Classifier, Points, note
+from transformers import EarlyStoppingCallback, Trainer, TrainingArguments, set_seed
+
+from raftgrid.huggingface import attach
+
+SETTINGS = {
+    "output_dir": "out",
+    "per_device_train_batch_size": 4,
+    "per_device_eval_batch_size": 32,
+    "learning_rate": 0.05,
+    "eval_strategy": "steps",
+    "eval_steps": 7,
+    "save_steps": 7,
+    "save_total_limit": 3,
+    "load_best_model_at_end": True,
+    "metric_for_best_model": "loss",
+    "report_to": [],
+    "disable_tqdm": True,
+    "use_cpu": True,
+}
+SGD = {
+    "optim": "sgd",
+    "lr_scheduler_type": "constant",
+    "max_grad_norm": 0,
+    "load_best_model_at_end": False,
+}
+
+
+def script(ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, **traps):
+    """traps: `noise`, `collator`, `patience`, `resumes`, and training arguments."""
+    set_seed(1)
+    model = Classifier(dtype, dropout=0.0 if sgd else 0.2)
+    data = Points(rows, noise=traps.pop("noise", 0.0))
+    collator = traps.pop("collator", None)
+    callbacks = [EarlyStoppingCallback(traps.pop("patience", 99), 10.0)]
+    resumes = traps.pop("resumes", True)
+    args = TrainingArguments(num_train_epochs=epochs, **SETTINGS | (SGD if sgd else {}) | traps)
+    trainer = Trainer(model, args, collator, data, Points(32, seed=1), callbacks=callbacks)
+    checkpoint = attach(trainer, every=every).checkpoint if ported else None
+    trainer.train(resume_from_checkpoint=checkpoint if resumes else None)
+    if not args.should_save:
+        return
+    for entry in trainer.state.log_history:
+        if "eval_loss" in entry:
+            note("evaluations.txt", entry["step"], entry["eval_loss"])
+    note("best.txt", trainer.state.best_model_checkpoint)
+    torch.save(model.state_dict(), "final.pt")
