@@ -167,6 +167,10 @@ impl Uploads {
             Outcome::OTHER_GROUP => Err(CallError::OtherGroup(reply.message)),
             Outcome::TOKEN_INVALID => Err(CallError::TokenInvalid(reply.message)),
             Outcome::STALE_LEASE => Err(CallError::StaleLease(reply.message)),
+            // The upload has expired, or one of its replicas has left. Another one can succeed.
+            Outcome::PRECONDITION | Outcome::NOT_FOUND => {
+                Err(CallError::Unavailable(reply.message))
+            }
             _ => Err(CallError::Precondition(reply.message)),
         }
     }
