@@ -177,6 +177,8 @@ pub const RETAIN_ROUNDS_DEFAULT: u64 = 3;
 pub const UPDATE_PARTS_MAX: usize = 16;
 /// Models of one job that are kept in any case.
 pub const MODELS_KEPT_MIN: u64 = 3;
+/// The newest artifacts of a job above its quota that are searched for unclaimed uploads.
+pub const UNCLAIMED_UPLOADS_MAX: usize = 1_024;
 /// Rounds of a job from which another one can begin.
 pub const KEPT_ROUNDS_MAX: usize = 64;
 /// A job with many shards keeps fewer rounds, so that they have at most this many states.

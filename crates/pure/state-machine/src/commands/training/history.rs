@@ -5,14 +5,16 @@
 //! job pauses only if its next round needs the space.
 
 use raftgrid_proto::groups::group_of;
-use raftgrid_proto::v1::{JobRow, UsageRow};
+use raftgrid_proto::v1::{ArtifactRow, ArtifactState, JobRow, UsageRow};
 
 use super::{kept_rounds, round_retention};
 use crate::commands::access::group_quotas;
+use crate::commands::artifacts::artifact_deletion::SHARD_STATE_KIND;
 use crate::error::Fault;
 use crate::limits::{
-    FREE_SHARE_OF_QUOTA, HISTORY_RELEASES_PER_COMMIT, HISTORY_RELEASES_PER_UPLOAD,
-    KEEP_BYTES_DEFAULT, RECENT_SHARE_OF_HISTORY, SHRUNK_JOBS_MAX,
+    CHAIN_CHECKPOINT_SIZES, FREE_SHARE_OF_QUOTA, HISTORY_RELEASES_PER_COMMIT,
+    HISTORY_RELEASES_PER_UPLOAD, KEEP_BYTES_DEFAULT, MODELS_KEPT_MIN, RECENT_SHARE_OF_HISTORY,
+    SHRUNK_JOBS_MAX, UNCLAIMED_UPLOADS_MAX,
 };
 use crate::machine::Machine;
 use crate::rows::{Rows as _, Table};
@@ -78,6 +80,51 @@ fn make_room(
         }
     }
     Ok(Trimming::Unfinished)
+}
+
+/// Returns by how much a job may exceed its group's quota. These bytes go by themselves, and a user
+/// can't delete them: the updates since the last checkpoint, the models that a replay needs, and
+/// uploads that no gradient has claimed. `model` and `state` are the newest ones.
+pub(super) fn transient_bytes(
+    machine: &Machine<'_>,
+    job_row: &JobRow,
+    model: &ArtifactRow,
+    state: &ArtifactRow,
+) -> Result<u64, Fault> {
+    let usage = group_quotas::artifact_bytes(machine, group_of(&job_row.get_job().principal))?;
+    if usage.is_none_or(|(used, quota)| used <= quota) {
+        return Ok(0);
+    }
+    let chain = if model.has_lineage() { CHAIN_CHECKPOINT_SIZES } else { 0 };
+    let replayed =
+        round_retention::models_of_replays(machine, job_row)?.saturating_sub(MODELS_KEPT_MIN);
+    let round_bytes = model.total_bytes + state.total_bytes;
+    Ok((chain + replayed) * round_bytes + unclaimed_bytes(machine, job_row)?)
+}
+
+fn unclaimed_bytes(machine: &Machine<'_>, job_row: &JobRow) -> Result<u64, Fault> {
+    let from = keys::number(job_row.sequence);
+    let mut newest = Vec::new();
+    machine.rows.scan_back(
+        Table::ArtifactByJob,
+        &from,
+        &keys::after_prefix(&from),
+        &mut |key, _| {
+            newest.extend(keys::last_number(key));
+            newest.len() < UNCLAIMED_UPLOADS_MAX
+        },
+    )?;
+    let mut bytes = 0;
+    for artifact_id in newest {
+        let row = read::artifact(&machine.rows, artifact_id)?.unwrap_or_default();
+        let is_unnamed_state =
+            row.kind == SHARD_STATE_KIND && row.expires_ms != 0 && row.names.is_empty();
+        let is_begun = row.state == ArtifactState::ARTIFACT_BEGUN && !row.has_lineage();
+        if is_unnamed_state || is_begun {
+            bytes += row.total_bytes;
+        }
+    }
+    Ok(bytes)
 }
 
 /// Returns the used and allowed bytes of the job's group, its owner and each replica, if limited.

@@ -27,7 +27,7 @@ use crate::commands::jobs::job_phase::{phase_name, require_running};
 use crate::commands::lookup;
 use crate::error::{Fault, Handled};
 use crate::ledger::{RoundInputs, chain_hash, round_inputs_hash};
-use crate::limits::{CHAIN_CHECKPOINT_SIZES, UPDATE_PARTS_MAX};
+use crate::limits::UPDATE_PARTS_MAX;
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition, refuse};
@@ -364,10 +364,8 @@ fn advance(
     rounds::open(machine, job_row.sequence, command.version, model, Some(state));
     skipped_steps::pause_if_many(&mut job_row);
     if trimming == Trimming::Finished {
-        // The next checkpoint frees the updates of a derived model. The user can't.
-        let sizes = if model.has_lineage() { CHAIN_CHECKPOINT_SIZES } else { 0 };
-        let chain_bytes = sizes * (model.total_bytes + state.total_bytes);
-        group_quotas::pause_if_exceeded(machine, job_row.mut_job(), chain_bytes)?;
+        let transient_bytes = history::transient_bytes(machine, &job_row, model, state)?;
+        group_quotas::pause_if_exceeded(machine, job_row.mut_job(), transient_bytes)?;
     }
     JobTable::put_and_count(machine, job_row)?;
     Ok(())

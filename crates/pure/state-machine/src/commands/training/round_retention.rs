@@ -93,7 +93,7 @@ fn release_model(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<(), 
 
 /// Returns how many of the newest models a trainer needs to replay a shard's steps. Its next step
 /// is in the open round, or is a second computation for the round before.
-fn models_of_replays(machine: &Machine<'_>, job_row: &JobRow) -> Result<u64, Fault> {
+pub(super) fn models_of_replays(machine: &Machine<'_>, job_row: &JobRow) -> Result<u64, Fault> {
     let mut needed = 0;
     for age in 1..=job_row.get_job().rounds_committed.min(2) {
         let round =
