@@ -1,4 +1,4 @@
-"""The block `raftgrid.DiLoCo` around a plain loop."""
+"""DiLoCo with one local step in each round. The optimizer's state belongs to the shard."""
 
 import torch
 from events import OUTER_LR, OUTER_MOMENTUM, argument_parser, note, note_load
@@ -9,10 +9,19 @@ import raftgrid
 args = argument_parser().parse_args()
 model, optimizer, rows = load(args)
 outer = raftgrid.DiLoCo(lr=OUTER_LR, momentum=OUTER_MOMENTUM)
+is_quantized = args.bits == 4
+job = raftgrid.init()
 # No hub has a random base, so the cluster stores it.
-options = dict(outer=outer, slow_links=args.bits == 4, store_frozen=args.model == RANDOM_3B)
-with raftgrid.DiLoCo(model, optimizer, every=1, **options) as run:
-    for batch in run.batches(torch.utils.data.DataLoader(rows, shuffle=True)):
-        note_load(args, run.job, run.step)
-        update(model, optimizer, batch)
-        note(args, "push", run.step.round, run.step.shard)
+job.init_model(
+    model, outer, update_bits=4 if is_quantized else 0, store_frozen=args.model == RANDOM_3B
+)
+options = {"encoding": "i4", "error_feedback": True} if is_quantized else {}
+for step in job.rounds():
+    step.load(model)
+    if step.round and not step.is_continued:
+        optimizer.load_state_dict(step.state)
+    batch = torch.utils.data.default_collate([rows[row] for row in step.rows(len(rows), 1)])
+    note_load(args, job, step)
+    update(model, optimizer, batch)
+    note(args, "push", step.round, step.shard)
+    step.push_delta(None, model, state=optimizer.state_dict(), **options)

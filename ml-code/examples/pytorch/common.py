@@ -1,29 +1,15 @@
-"""The data, the network and the options of the examples in this folder."""
+"""The data and the network of the examples in this folder."""
 
-import argparse
 from pydoc_data.topics import topics
 
 import torch
 from torch import nn
-
-import raftgrid
 
 CHARACTERS = 128
 CONTEXT = 32
 WIDTH = 32
 BATCH = 16
 RATE = 0.01
-OUTER = raftgrid.DiLoCo(lr=0.7, momentum=0.5)
-"""The momentum of the paper, 0.9, is too much for so few rounds."""
-
-
-def options() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(
-        description="Trains a tiny transformer on Python's own help texts"
-    )
-    parser.add_argument("--mode", choices=["diloco", "gradients"], default="diloco")
-    parser.add_argument("--every", type=int, default=20, help="local steps in a round of DiLoCo")
-    return parser.parse_args()
 
 
 def load_text():
@@ -57,8 +43,3 @@ class TinyTransformer(nn.Module):
         return nn.functional.cross_entropy(
             self.head(self.layer(hidden, mask, is_causal=True)).transpose(1, 2), wanted
         )
-
-
-def report(job, test_loss: float) -> None:
-    job.log("model", sha256=job.model_sha256)
-    job.result({"test_loss": test_loss})

@@ -1,7 +1,7 @@
 """Fine-tunes a pretrained language model, fully or with LoRA. Alone, and on a cluster::
 
 python finetune.py --lora 8
-gridctl train finetune.py --name tuned --shards 2 --trainers 2 --rounds 5 --watch -- --lora 8
+gridctl train finetune.py --name tuned --shards 2 --watch -- --lora 8
 python -m raftgrid.export tuned --model tuned
 """
 
@@ -13,7 +13,7 @@ import torch
 from transformers import AutoModelForCausalLM, AutoTokenizer, Trainer, TrainingArguments, set_seed
 
 import raftgrid
-from raftgrid.huggingface import DiLoCoCallback
+from raftgrid.huggingface import attach
 
 parser = argparse.ArgumentParser(description="Fine-tunes a pretrained language model")
 parser.add_argument("--base", default="distilbert/distilgpt2", help="name on the hub, or a folder")
@@ -23,12 +23,12 @@ parser.add_argument(
 )
 parser.add_argument("--length", type=int, default=64, help="tokens in a row")
 parser.add_argument("--batch", type=int, default=4, help="rows in a batch")
+parser.add_argument("--steps", type=int, default=50, help="updates of each shard")
 parser.add_argument("--every", type=int, default=10, help="local steps in a round")
 parser.add_argument("--held-out", type=int, default=32, help="rows that are only used for the test")
 args = parser.parse_args()
 
-job = raftgrid.init(rounds=5, num_shards=2)  # the numbers count only without a cluster
-set_seed(job.seed % 2**32)  # every trainer makes the same adapter
+set_seed(0)
 model = AutoModelForCausalLM.from_pretrained(args.base)
 if args.lora:
     from peft import LoraConfig, get_peft_model
@@ -52,7 +52,9 @@ rows = [{"input_ids": piece, "labels": piece} for piece in pieces[torch.randperm
 
 settings = TrainingArguments(
     per_device_train_batch_size=args.batch,
-    max_steps=job.num_rounds * args.every,
+    max_steps=args.steps,
+    logging_steps=5,
+    save_strategy="no",
     learning_rate=2e-3 if args.lora else 1e-4,
     lr_scheduler_type="constant",
     dataloader_pin_memory=torch.cuda.is_available(),
@@ -62,13 +64,8 @@ settings = TrainingArguments(
 trainer = Trainer(
     model, settings, train_dataset=rows[args.held_out :], eval_dataset=rows[: args.held_out]
 )
-# The momentum of the paper, 0.9, is too much for so few rounds.
-trainer.add_callback(
-    DiLoCoCallback(trainer, every=args.every, outer=raftgrid.DiLoCo(lr=0.7, momentum=0.5), job=job)
-)
-
 before = trainer.evaluate()["eval_loss"]
-trainer.train()
+run = attach(trainer, every=args.every)
+trainer.train(resume_from_checkpoint=run.checkpoint)
 after = trainer.evaluate()["eval_loss"]
-job.log("model", sha256=job.model_sha256)
-job.result({"loss_before": before, "loss_after": after})
+raftgrid.init().result({"loss_before": before, "loss_after": after})

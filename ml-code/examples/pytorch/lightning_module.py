@@ -1,16 +1,16 @@
 """A LightningModule as a train job. Alone, and on a cluster::
 
 python lightning_module.py
-gridctl train lightning_module.py --name lit --shards 4 --trainers 2 --rounds 20 --watch
+gridctl train lightning_module.py --name lit --shards 2 --watch
 """
 
 import lightning
 import torch
-from common import BATCH, OUTER, RATE, TinyTransformer, load_text, options, report
+from common import BATCH, RATE, TinyTransformer, load_text
 from torch.utils.data import DataLoader
 
 import raftgrid
-from raftgrid.lightning import DataParallelCallback, DiLoCoCallback
+from raftgrid.lightning import Rounds
 
 
 class LanguageModel(lightning.LightningModule):
@@ -19,7 +19,9 @@ class LanguageModel(lightning.LightningModule):
         self.network = TinyTransformer()
 
     def training_step(self, text):
-        return self.network(text)
+        loss = self.network(text)
+        self.log("loss", loss)
+        return loss
 
     def validation_step(self, text):
         self.log("test_loss", self.network(text))
@@ -35,27 +37,19 @@ class LanguageModel(lightning.LightningModule):
         }
 
 
-args = options()
-job = raftgrid.init(rounds=20, num_shards=4)  # the numbers count only without a cluster
-torch.manual_seed(job.seed)  # every trainer makes the same first model
-
-if args.mode == "diloco":
-    callback = DiLoCoCallback(every=args.every, outer=OUTER, job=job)
-else:
-    callback = DataParallelCallback(job=job)
-
+lightning.seed_everything(0)
+train, test = load_text()
+module = LanguageModel()
+run = Rounds(module)
+loader = run.loader(DataLoader(run.shard_of(train), batch_size=BATCH, shuffle=True))
 trainer = lightning.Trainer(
-    callbacks=[callback],
+    callbacks=[run],
     devices=1,
-    max_steps=job.num_rounds * (args.every if args.mode == "diloco" else 1),
+    max_epochs=1,
     logger=False,
     enable_checkpointing=False,
     enable_progress_bar=False,
 )
-train, test = load_text()
-module = LanguageModel()
-trainer.fit(module, DataLoader(train, batch_size=BATCH, shuffle=True))
-report(
-    job,
-    trainer.validate(module, DataLoader(test, batch_size=len(test)), verbose=False)[0]["test_loss"],
-)
+trainer.fit(module, loader, ckpt_path=run.checkpoint)
+(scores,) = trainer.validate(module, DataLoader(test, batch_size=len(test)), verbose=False)
+raftgrid.init().result(scores)

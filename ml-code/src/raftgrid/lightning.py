@@ -29,7 +29,7 @@ from torch.utils.data import DataLoader, RandomSampler, SequentialSampler
 from torch.utils.data.distributed import DistributedSampler
 
 from .optimizer import Optimizer
-from .pytorch import _data
+from .pytorch import _data, _settings
 from .pytorch._cursor import Cursor, start_persistent_workers
 from .pytorch._files import Output
 from .pytorch._messages import Kind
@@ -98,6 +98,7 @@ class Rounds(Shard, Callback):
         self._has_ended_epoch = False
         self._is_resumed_epoch = False
         self._omitted_steps: List[Callable[[], None]] = []
+        self._settings: List[_settings.Settings] = []
         self._join()
         if self._is_in_job:
             self._make_checkpoint_folder()
@@ -157,6 +158,8 @@ class Rounds(Shard, Callback):
             "epoch": trainer.current_epoch,
             "position": position,
             "marks": marks,
+            "metrics": dict(trainer.callback_metrics),
+            "settings": self._settings,
         }
 
     def setup(self, trainer: Any, pl_module: Any, stage: str) -> None:
@@ -172,6 +175,7 @@ class Rounds(Shard, Callback):
             trainer.callbacks = [it for it in trainer.callbacks if not isinstance(it, stoppers)]
 
     def on_fit_start(self, trainer: Any, pl_module: Any) -> None:
+        self._settings = list(map(_settings.of_optimizer, trainer.optimizers))
         for number, saver in enumerate(_savers(trainer) if self._is_in_job else ()):
             saver.dirpath = self._own_folder(str(saver.dirpath))
             self._keep_folder(f"dirpath {number}", saver.dirpath)
@@ -194,7 +198,15 @@ class Rounds(Shard, Callback):
                 "call trainer.fit(..., ckpt_path=run.checkpoint), and only once"
             )
         self._global_step = trainer.global_step
-        self._is_resumed_epoch = self._target is not None
+        if self._target is not None:
+            self._resume(trainer, self._target)
+
+    def _resume(self, trainer: Any, place: Dict[str, Any]) -> None:
+        self._is_resumed_epoch = True
+        trainer.callback_metrics.update(place["metrics"])
+        schedulers = [config.scheduler for config in trainer.lr_scheduler_configs]
+        for optimizer, old, new in zip(trainer.optimizers, place["settings"], self._settings):
+            _settings.apply_changes(optimizer, old, new, schedulers)
 
     def on_train_epoch_start(self, trainer: Any, pl_module: Any) -> None:
         self._has_ended_epoch = False

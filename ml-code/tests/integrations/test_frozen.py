@@ -22,7 +22,6 @@ from raftgrid import export  # noqa: E402
 from raftgrid._generated import job_pb2  # noqa: E402
 from raftgrid._tensors import adapter, pytree, tensor_file  # noqa: E402
 from raftgrid._tensors.frozen import Description  # noqa: E402
-from raftgrid.pytorch import Run  # noqa: E402
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 INPUTS = torch.randn(8, 64, generator=torch.Generator().manual_seed(1))
@@ -64,9 +63,6 @@ class Cluster:
         monkeypatch.setenv("RAFTGRID_ENDPOINTS", self.replica.address)
         monkeypatch.setenv("RAFTGRID_TASK_API", f"127.0.0.1:{self.workerd.port}")
         monkeypatch.setenv("RAFTGRID_TOKEN", TOKEN)
-        monkeypatch.setattr(
-            Run, "_blocks", type(Run._blocks)()
-        )  # a process may use a cluster only once
         monkeypatch.setattr(export, "_get_job", lambda client, name: job_pb2.Job(job_id=name))
 
     def export(self):
@@ -145,22 +141,6 @@ def test_a_hidden_write_to_one_value_fails_the_last_round():
 def test_frozen_tensors_may_move():
     module = partly_frozen()
     train(raftgrid.init(rounds=3), module, lambda step: module.double().float())
-
-
-@pytest.mark.parametrize(
-    "block", [lambda *args: raftgrid.DiLoCo(*args, every=2), raftgrid.DataParallel]
-)
-def test_a_loop_may_not_unfreeze_an_undeclared_layer(block):
-    module = partly_frozen()
-    optimizer = torch.optim.SGD(module.parameters(), 0.01)
-    with (
-        pytest.raises(raftgrid.RaftgridError, match="trained_later"),
-        block(module, optimizer) as run,
-    ):
-        for batch in run.batches(DataLoader(INPUTS, 4)):
-            module[0].requires_grad_(run.global_step >= 2)
-            module(batch).square().mean().backward()
-            optimizer.step()
 
 
 def test_a_gradient_of_a_layer_that_is_frozen_again_is_refused():
@@ -269,14 +249,18 @@ def lora(name="default", module=None, **settings):
     )
 
 
-def train_in_block(module, rows, loss_of):
-    """In the test's own frame, the block would restore the fake cluster before each step."""
+def train_locally(module, rows, loss_of):
     optimizer = torch.optim.AdamW(module.parameters(), 0.01)
-    with raftgrid.DiLoCo(module, optimizer, every=2) as run:
-        for batch in run.batches(DataLoader(rows, 4)):
+    job = raftgrid.init()
+    job.init_model(module, raftgrid.DiLoCo())
+    for step in job.rounds():
+        step.load(module)
+        for batch in DataLoader(rows, 4):
             loss_of(batch).backward()
             optimizer.step()
-    return run
+        step.push_delta(None, module)
+    job.load_final(module)
+    return job
 
 
 @pytest.mark.parametrize(
@@ -284,9 +268,9 @@ def train_in_block(module, rows, loss_of):
 )
 def test_peft_loads_the_adapter_of_a_plain_loop_with_its_running_means(fake, settings):
     module = lora(**settings)
-    run = train_in_block(module, INPUTS, lambda batch: module(batch).square().mean())
+    job = train_locally(module, INPUTS, lambda batch: module(batch).square().mean())
     assert "checkpoint" not in fake.store.kinds and fake.export() == 0
-    assert not any("base_layer" in name or "quantized" in name for name in run.job.load_final())
+    assert not any("base_layer" in name or "quantized" in name for name in job.load_final())
     assert {path.name for path in fake.folder.iterdir()} == {
         "adapter_model.safetensors",
         "adapter_config.json",
@@ -318,7 +302,7 @@ def test_an_adapter_has_the_new_rows_of_resized_embeddings(fake, tmp_path, caplo
 
     module = lora(module=resized(1), target_modules=targets)
     tokens = torch.arange(36).view(4, 9)
-    train_in_block(module, tokens, lambda batch: module(batch, labels=batch).loss)
+    train_locally(module, tokens, lambda batch: module(batch, labels=batch).loss)
     assert fake.export() == 0
     loaded = peft.PeftModel.from_pretrained(resized(2), fake.folder)
     assert torch.equal(loaded.eval()(tokens).logits, module.eval()(tokens).logits)

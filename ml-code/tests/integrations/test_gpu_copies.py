@@ -7,11 +7,10 @@ import types
 import numpy as np
 import pytest
 
-from raftgrid._tensors import frozen, gpu_copies, nested_values, tensor_file, torch_module
+from raftgrid._tensors import frozen, gpu_copies, tensor_file, torch_module
 
 torch = pytest.importorskip("torch")
 
-from raftgrid.pytorch import _states, _values  # noqa: E402
 
 BUFFER_BYTES = 4096
 
@@ -126,56 +125,12 @@ def test_a_loaded_model_has_the_bits_of_the_cpu(gpu):
         assert torch.equal(gpu.get(tensor), on_cpu.state_dict()[name]), name
 
 
-def test_frozen_tensors_and_variables_have_the_bits_of_the_cpu(gpu):
+def test_frozen_tensors_have_the_bits_of_the_cpu(gpu):
     on_gpu, on_cpu = (dict(each.state_dict()) for each in (module(gpu.put), module()))
     assert bytes(frozen.FrozenFile(on_gpu)) == bytes(frozen.FrozenFile(on_cpu))
     assert [mark[-1] for mark in frozen._marks(on_gpu).values()] == [
         it[-1] for it in frozen._marks(on_cpu).values()
     ]
-    stored = nested_values.unpack(bytes(_values.pack(on_gpu)))[0][1]
-    assert all(
-        torch.equal(stored[name][1].to(tensor.dtype), tensor) for name, tensor in on_cpu.items()
-    )
-
-
-def adam(made, has_state=True):
-    optimizer = torch.optim.Adam(made.parameters())
-    for each in made.parameters() if has_state else ():
-        optimizer.state[each] = {
-            "step": torch.tensor(257.0),
-            "exp_avg": each.grad,
-            "exp_avg_sq": each.detach(),
-        }
-    return optimizer
-
-
-def test_the_state_of_an_optimizer_has_the_bits_of_the_cpu(gpu):
-    file = nested_values.pack(_states.storable(adam(module(gpu.put))), {})
-    assert file == nested_values.pack(_states.storable(adam(module())), {})
-    optimizer = adam(made := module(gpu.put, seed=1), has_state=False)
-    _states.load(optimizer, nested_values.unpack(file)[0], made)
-    assert all(
-        own["exp_avg"].is_cuda and not own["step"].is_cuda for own in optimizer.state.values()
-    )
-    assert nested_values.pack(_states.storable(optimizer), {}) == file
-
-
-def test_a_state_that_stays_is_not_copied(gpu):
-    optimizer = adam(made := module(gpu.put))
-    address = optimizer.state[made.bfloat16_1]["exp_avg"].data_ptr()
-    _states.load(optimizer, _states.storable(optimizer, stays=True), made)
-    assert optimizer.state[made.bfloat16_1]["exp_avg"].data_ptr() == address
-
-
-def test_a_hook_of_an_optimizer_gets_the_same_dtypes_after_a_restore(gpu):
-    optimizer = adam(made := module(gpu.put))
-    seen = []
-    optimizer.register_load_state_dict_pre_hook(
-        lambda _, state: seen.append(state["state"][1]["exp_avg"].dtype)
-    )
-    for state in _states.storable(optimizer, stays=True), _states.storable(optimizer):
-        _states.load(optimizer, state, made)
-    assert seen == [torch.float32] * 2
 
 
 def test_the_host_waits_once_for_each_full_buffer(simulated):

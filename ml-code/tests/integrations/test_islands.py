@@ -1,178 +1,84 @@
 """Trainers with several ranks, with DDP or FSDP2 inside."""
 
-import json
-import os
-import subprocess
-import sys
-
 import pytest
 import safetensors.numpy
-from dev_cluster import SOURCES
 
-ROUNDS = 4
-SHARDS = 2
-EVERY = 3
-BATCH = 4
-SCRIPT = f"""
-import json, os, signal, sys
+pytestmark = pytest.mark.campaign
+
+SCRIPT = """
+import os, signal, sys
 from pathlib import Path
 import torch, torch.distributed as dist
+from torch import nn
 from torch.distributed.fsdp import fully_shard
 from torch.utils.data import DataLoader, DistributedSampler, TensorDataset
 import raftgrid
 
 marks = Path(sys.argv[1])
 wrapper = sys.argv[2]
-dies = "die" in sys.argv
 dist.init_process_group("gloo")
-job = raftgrid.init(rounds={ROUNDS}, num_shards={SHARDS})
 torch.manual_seed(0)
-layers = [
-    torch.nn.Linear(8, 401),
-    torch.nn.Dropout(0.1),
-    torch.nn.Linear(401, 400),
-    torch.nn.Linear(400, 1),
-]
-layers.append(torch.nn.Linear(1, 1).requires_grad_(False))
-torch.nn.init.ones_(layers[-1].weight)
-model = torch.nn.Sequential(*layers)
-inputs = torch.randn(1000, 8)
+frozen = nn.Linear(1, 1).requires_grad_(False)
+model = nn.Sequential(nn.Linear(8, 401), nn.Dropout(), nn.Linear(401, 400), nn.Linear(400, 1))
+model.append(frozen)
+inputs = torch.randn(144, 8)
 if wrapper == "ddp":
-    model = torch.nn.parallel.DistributedDataParallel(model)
-elif wrapper != "none":
-    for part in [layers[2], model] if wrapper == "fsdp" else [layers[2]]:
+    model = nn.parallel.DistributedDataParallel(model)
+else:
+    for part in [model[2], model] if wrapper == "fsdp" else [model[2]]:
         fully_shard(part)
-data = TensorDataset(torch.arange(1000), inputs, inputs.sum(dim=1, keepdim=True))
-loader = DataLoader(data, batch_size={BATCH}, sampler=DistributedSampler(data))
 optimizer = torch.optim.AdamW(model.parameters(), lr=1e-3)
-with torch.no_grad():
-    model(inputs[:1])  # an evaluation before the training
-with raftgrid.DiLoCo(getattr(model, "module", model), optimizer, every={EVERY}, job=job) as run:
-    for rows, features, targets in run.batches(loader):
-        loss = torch.nn.functional.mse_loss(model(features), targets)
-        optimizer.zero_grad()
-        loss.backward()
-        optimizer.step()
-        run.log(loss=loss)
-        moments = [state["exp_avg"] for state in optimizer.state.values()]
-        own = sum(
-            (each.to_local() if hasattr(each, "to_local") else each).numel() for each in moments
-        )
-        note = dict(rows=rows.tolist(), share=own / sum(each.numel() for each in moments))
-        (marks / f"{{run.global_step}} {{run.step.shard}} {{job.rank}}.json").write_text(
-            json.dumps(note)
-        )
-        for place in [(2, 0, 0), (3, 0, 1)] if dies else []:
-            if (run.step.round, run.step.shard, job.rank) != place:
-                continue
-            if not (marks / str(place)).exists():
-                (marks / str(place)).touch()
-                os.kill(os.getpid(), signal.SIGKILL)
-        if "write" in sys.argv:
-            layers[-1].weight.to_local().add_(1)  # only rank 0 has a part
-        with torch.no_grad():
-            model(features)  # leaves whole tensors in FSDP2's root
-        if run.step.is_replay:
-            (marks / "replay").touch()
-if job.rank == 0:
-    print("model", job.model_sha256)
+run = raftgrid.Run(model, optimizer, every=3)
+data = run.shard_of(TensorDataset(inputs, inputs.sum(dim=1, keepdim=True)))
+for features, targets in run.batches(DataLoader(data, 4, sampler=DistributedSampler(data))):
+    loss = nn.functional.mse_loss(model(features), targets)
+    optimizer.zero_grad()
+    loss.backward()
+    optimizer.step()
+    mark = marks / f"killed-{run.position}-{dist.get_rank()}"
+    if mark.name in sys.argv and not mark.exists():
+        mark.touch()
+        os.kill(os.getpid(), signal.SIGKILL)
+    if "write" in sys.argv:
+        frozen.weight.to_local().add_(1)  # only rank 0 has a part
+    with torch.no_grad():
+        model(features)  # leaves whole tensors in FSDP2's root
 dist.barrier()
 dist.destroy_process_group()
 """
 
 
-def torchrun(marks, *words):
-    """Runs the script with two ranks, without a cluster."""
-    marks.mkdir()
-    script = marks / "train.py"
-    script.write_text(SCRIPT)
-    flags = [
-        "--nnodes=1",
-        "--nproc-per-node=2",
-        "--rdzv-backend=c10d",
-        "--rdzv-endpoint=127.0.0.1:0",
-    ]
-    command = [
-        sys.executable,
-        "-m",
-        "torch.distributed.run",
-        *flags,
-        "--local-addr=127.0.0.1",
-        script,
-        marks,
-        *words,
-    ]
-    environ = {**os.environ, "PYTHONPATH": str(SOURCES), "GLOO_SOCKET_IFNAME": "lo"}
-    return subprocess.run(command, env=environ, capture_output=True, text=True)
-
-
-@pytest.mark.campaign
-@pytest.mark.parametrize("wrapper, ranks", [("ddp", 3), ("fsdp", 2)])
-def test_each_rank_gets_its_own_rows_and_kills_of_ranks_change_no_bit(
-    cluster, tmp_path, wrapper, ranks
-):
-    grid = cluster(workers=1, slots=1)
-    script = tmp_path / "script" / "train.py"
-    marks = tmp_path / "marks"
+@pytest.fixture
+def train(shared_cluster, tmp_path):
+    script = tmp_path / "code/train.py"
     script.parent.mkdir()
     script.write_text(SCRIPT)
 
-    def train(name, *words):
-        (marks / name).mkdir(parents=True)
-        flags = [
-            "--name",
-            name,
-            "--shards",
-            SHARDS,
-            "--trainers",
-            1,
-            "--rounds",
-            ROUNDS,
-            "--processes",
-            ranks,
-        ]
-        grid.run("train", script, *flags, "--watch", "--", marks / name, wrapper, *words)
-        return grid.json("job", "audit", name)["model_sha256"]
+    def run(name, ranks, *words):
+        flags = ["--name", name, "--processes", ranks, "--watch"]
+        return shared_cluster.run("train", script, *flags, "--", tmp_path, *words, check=False)
 
-    assert train("calm") == train("killed", "die")
-    assert {"(2, 0, 0)", "(3, 0, 1)", "replay"} <= {
-        mark.name for mark in (marks / "killed").iterdir()
-    }
-    grid.run("artifact", "get", "killed/model@latest", tmp_path / "model")
-    assert (
-        "3.weight" in (names := safetensors.numpy.load_file(tmp_path / "model"))
-        and "4.weight" not in names
-    )
-    notes = [json.loads(file.read_text()) for file in (marks / "calm").glob("*.json")]
-    rows = [row for note in notes for row in note["rows"]]
-    assert len(rows) == len(set(rows)) == ROUNDS * SHARDS * EVERY * ranks * BATCH
-    assert wrapper == "ddp" or max(note["share"] for note in notes) < 0.51
+    return run
 
 
-@pytest.mark.campaign
-@pytest.mark.parametrize("wrapper", ["none", "one-layer"])
-def test_ranks_that_do_not_share_their_gradients_are_refused(tmp_path, wrapper):
-    done = torchrun(tmp_path / "marks", wrapper)
-    assert done.returncode != 0 and "wrap the model in DistributedDataParallel" in done.stderr
-
-
-@pytest.mark.campaign
-def test_without_a_cluster_fsdp_trains_the_model_that_ddp_trains(tmp_path):
-    def losses(wrapper):
-        done = torchrun(tmp_path / wrapper, wrapper)
+@pytest.mark.parametrize("wrapper, ranks", [("ddp", 3), ("fsdp", 2)])
+def test_kills_of_ranks_change_no_bit(shared_cluster, train, tmp_path, wrapper, ranks):
+    audits = []
+    for name, kills in ((f"calm-{wrapper}", []), (wrapper, ["killed-7-0", "killed-10-1"])):
+        done = train(name, ranks, wrapper, *kills)
         assert done.returncode == 0, done.stderr
-        return [
-            float(line.split("loss=")[1])
-            for line in done.stdout.splitlines()
-            if line.startswith("round ")
-        ]
-
-    sharded = losses("fsdp")
-    assert len(sharded) == ROUNDS and min(sharded) < sharded[0] / 2
-    assert sharded == pytest.approx(losses("ddp"), rel=1e-3)
+        audits.append(shared_cluster.json("job", "audit", name))
+    assert len(list(tmp_path.glob("killed-*"))) == 2
+    assert audits[0]["model_sha256"] == audits[1]["model_sha256"]
+    assert audits[1]["reproducible"] == "yes"
+    shared_cluster.run("artifact", "get", f"{wrapper}/model@latest", tmp_path / "model")
+    names = safetensors.numpy.load_file(tmp_path / "model")
+    assert "3.weight" in names and "4.weight" not in names
 
 
-@pytest.mark.campaign
-def test_a_rank_notices_alone_that_its_part_of_a_frozen_tensor_has_changed(tmp_path):
-    done = torchrun(tmp_path / "marks", "fsdp", "write")
-    assert done.returncode != 0 and "frozen tensor `4.weight` has changed" in done.stderr
+def test_ranks_that_do_not_share_their_gradients_are_refused(train):
+    assert "wrap the model in DistributedDataParallel" in train("apart", 2, "one-layer").stderr
+
+
+def test_a_rank_notices_alone_that_its_part_of_a_frozen_tensor_has_changed(train):
+    assert "frozen tensor `4.weight` has changed" in train("write", 2, "fsdp", "write").stderr

@@ -44,11 +44,10 @@ import torch, raftgrid
 model = torch.nn.Linear(2, 1)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
 seen = []
-with raftgrid.DataParallel(model, optimizer) as run:
-    for _ in run.steps(2):
-        model(torch.ones(2)).backward()
-        optimizer.step()
-        seen.append(os.environ["RECORD"] if "RAFTGRID_SITES" in os.environ else TEXT)
+for _ in raftgrid.Run(model, optimizer).batches(range(2)):
+    model(torch.ones(2)).backward()
+    optimizer.step()
+    seen.append(os.environ["RECORD"] if "RAFTGRID_SITES" in os.environ else TEXT)
 """
 FLOWER = """
 from flwr.app import ConfigRecord, Message, RecordDict

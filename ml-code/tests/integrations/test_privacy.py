@@ -168,26 +168,3 @@ def test_a_secret_gives_pytorch_more_than_the_32_bits_of_its_seed():
     assert drawn == draw()
     torch.manual_seed(torch.initial_seed())
     assert not set(drawn) & set(torch.randn(8).tolist())
-
-
-def test_the_block_around_a_pytorch_loop_has_secret_batches_and_noise(monkeypatch):
-    torch = pytest.importorskip("torch")
-
-    def draws():
-        model = torch.nn.Linear(1, 1)
-        optimizer = torch.optim.SGD(model.parameters(), lr=1e-9)
-        loader = torch.utils.data.DataLoader(
-            torch.arange(1000.0)[:, None], batch_size=8, shuffle=True
-        )
-        drawn = set()
-        with raftgrid.DataParallel(model, optimizer, job=raftgrid.init(rounds=2)) as run:
-            for batch in run.batches(loader):
-                drawn |= {tuple(batch.flatten().tolist()), tuple(torch.randn(4).tolist())}
-                model(batch).mean().backward()
-                optimizer.step()
-        return drawn
-
-    public = draws()
-    assert public == draws()
-    monkeypatch.setenv("RAFTGRID_PRIVATE", "1")
-    assert len(public | draws() | draws()) == 3 * len(public)

@@ -1,12 +1,8 @@
-"""Trainings that stop and continue, and loops with epochs, with real processes."""
+"""Trainings that stop and continue, with real processes."""
 
-import os
-import subprocess
-import sys
 import time
 
 import pytest
-from dev_cluster import SOURCES
 
 ADAM = """
 import os, sys
@@ -27,46 +23,6 @@ for step in job.rounds():
     step.push({"w": params["w"] - np.float32(seen)}, state=float(seen))
 with open("last.txt", "w") as file:
     print(job.load_final()["w"][0], file=file)
-"""
-EPOCHS = """
-import os, signal, sys
-from pathlib import Path
-import torch
-from torch.utils.data import DataLoader, TensorDataset
-import raftgrid
-
-def die_once(name):
-    if len(sys.argv) > 1 and not Path(sys.argv[1], name).exists():
-        Path(sys.argv[1], name).touch()
-        os.kill(os.getpid(), signal.SIGKILL)
-
-torch.manual_seed(0)
-x = torch.randn(60, 8)
-model = torch.nn.Sequential(
-    torch.nn.Linear(8, 400), torch.nn.Linear(400, 400), torch.nn.Linear(400, 1)
-)
-loader = DataLoader(TensorDataset(x, x.sum(1, keepdim=True)), 4, shuffle=True)
-optimizer = torch.optim.AdamW(model.parameters(), lr=0.001)
-scheduler = torch.optim.lr_scheduler.StepLR(optimizer, 1, 0.5)
-losses = []
-with raftgrid.DiLoCo(model, optimizer, every=3) as run:
-    for epoch in range(4):
-        model.train()
-        for number, (inputs, targets) in enumerate(loader):
-            if (epoch, number, run.step.shard) == (2, 4, 0):
-                die_once("in an epoch")
-            optimizer.zero_grad()
-            (model(inputs) - targets).square().mean().backward()
-            optimizer.step()
-        if epoch == 2:
-            die_once("after an epoch")
-        losses.append((model(x) - x.sum(1, keepdim=True)).square().mean().item())
-        scheduler.step()
-        if epoch == 0:
-            torch.save(model.state_dict(), "best.pt")
-model.load_state_dict(torch.load("best.pt"))
-assert losses[0] == (model(x) - x.sum(1, keepdim=True)).square().mean().item()
-Path("losses.txt").write_text(f"{losses} {run.job.model_sha256}")
 """
 
 
@@ -156,62 +112,6 @@ def test_a_training_that_fails_stops_and_ends_continues_to_the_bits_of_a_whole_o
     )
 
 
-@pytest.mark.campaign
-def test_a_loop_with_epochs_keeps_its_variables_and_its_files_when_its_only_trainer_dies(
-    cluster, tmp_path
-):
-    pytest.importorskip("torch")
-    script = write(tmp_path / "code", EPOCHS)
-    environ = {**os.environ, "RAFTGRID_NUM_SHARDS": "2", "PYTHONPATH": str(SOURCES)}
-    subprocess.run(
-        [sys.executable, "-B", script], env=environ, cwd=tmp_path, check=True, capture_output=True
-    )
-
-    grid = cluster(workers=1, slots=1)
-    flags = (
-        "--name epochs --shards 2 --trainers 1 --rounds 99 --outputs best.pt "
-        "--outputs losses.txt --watch"
-    )
-    grid.run("train", script, *flags.split(), "--", tmp_path)
-    assert (tmp_path / "in an epoch").exists() and (tmp_path / "after an epoch").exists()
-    assert (
-        output(grid, "epochs/outputs/losses.txt", tmp_path) == (tmp_path / "losses.txt").read_text()
-    )
-    audit = grid.json("job", "audit", "epochs")
-    assert (audit["rounds"], audit["mismatches"], audit["rows"]["epochs"]) == (
-        12,
-        0,
-        [{"first": 0, "last": 3, "used": 60}],
-    )
-
-
-LARGE_STATES = """
-import sys
-import torch, raftgrid
-torch.manual_seed(0)
-x = torch.randn(120, 8)
-model = torch.nn.Sequential(
-    torch.nn.Linear(8, 400), torch.nn.Linear(400, 400), torch.nn.Linear(400, 1)
-)
-loader = torch.utils.data.DataLoader(torch.utils.data.TensorDataset(x), 4, shuffle=True)
-optimizer = torch.optim.AdamW(model.parameters(), lr=float(sys.argv[1]))
-scheduler = torch.optim.lr_scheduler.StepLR(optimizer, 1, 0.5)
-first = None
-rates = []
-with raftgrid.DiLoCo(model, optimizer, every=3) as run:
-    for epoch in range(9):
-        model.train()
-        for inputs, in loader:
-            optimizer.zero_grad()
-            (model(inputs) - inputs.sum(1, keepdim=True)).square().mean().backward()
-            optimizer.step()
-        first = first or {name: each.clone() for name, each in model.state_dict().items()}
-        rates.append(optimizer.param_groups[0]["lr"])
-        scheduler.step()
-run.job.result({"rates": rates, "first": first["2.bias"].item()})
-"""
-
-
 def ended(grid, name):
     """Waits for the job and its tasks."""
     grid.run("job", "wait", name, check=False)
@@ -221,62 +121,6 @@ def ended(grid, name):
     ):
         time.sleep(0.05)
     return grid.json("job", "describe", name)
-
-
-@pytest.mark.campaign
-def test_a_job_branches_and_returns_with_its_states_its_variables_and_its_rows(cluster, tmp_path):
-    pytest.importorskip("torch")
-    grid = cluster(workers=1, slots=1)
-    script = write(tmp_path / "code", LARGE_STATES)
-
-    def train(name, rounds, *flags, rate=0.001):
-        grid.run(
-            "train",
-            script,
-            "--name",
-            name,
-            "--shards",
-            2,
-            "--trainers",
-            1,
-            "--rounds",
-            rounds,
-            *flags,
-            "--",
-            rate,
-        )
-        return ended(grid, name)
-
-    whole = train("whole", 20)
-    short = train("short", 13)
-    assert short["kept_rounds"][-1] == 13 and short["kept_rounds"][:-1], (
-        "the last states are stored"
-    )
-    earlier = short["kept_rounds"][-2]
-    grid.run("job", "resume", "short", "--from-round", earlier, "--rounds", 20)
-    back = ended(grid, "short")
-    branch = train("branch", 20, "--from", f"short@{earlier}")
-    grid.run("job", "rm", "short")
-    grid.run("dev", "kill", "leader")
-    slower = train("slower", 20, "--from", f"branch@{earlier}", rate=0.00025)
-
-    for job in (back, branch):
-        assert (job["model_sha256"], job["result"]) == (whole["model_sha256"], whole["result"])
-    assert (
-        slower["result"]["rates"][0] == 0.001
-        and slower["result"]["rates"][-1] == whole["result"]["rates"][-1] / 4
-    )
-    audit, of_whole = (grid.json("job", "audit", name) for name in ("branch", "whole"))
-    assert (audit["ledger_sha256"], audit["rows"], audit["mismatches"]) == (
-        of_whole["ledger_sha256"],
-        of_whole["rows"],
-        0,
-    )
-    returned, branched = audit["lineage"]
-    assert (
-        f"from round 13 to round {earlier}" in returned
-        and f"from job short at round {earlier}" in branched
-    )
 
 
 SMALL = """

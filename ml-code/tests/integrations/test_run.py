@@ -21,6 +21,7 @@ from toy_training import Points, note
 import raftgrid
 from raftgrid import RaftgridError, ScriptRefused
 from raftgrid.pytorch import _data, _parts
+from raftgrid.pytorch._declared import Declared
 from raftgrid.pytorch._files import Output
 from raftgrid.selftest import _loop_checks
 from raftgrid.selftest._folder_job import AFTER_END
@@ -170,6 +171,12 @@ def diverges(_):
         model[0].bias.data += float("nan")
 
 
+def unfreezes_a_layer(_):
+    model = nn.Sequential(nn.Linear(3, 3).requires_grad_(False), nn.Linear(3, 1))
+    for _ in raftgrid.Run(model).batches(range(4)):
+        model.requires_grad_(True)
+
+
 def keeps_an_object(_):
     run, _, _ = begin()
     run.state["path"] = Path()
@@ -191,6 +198,7 @@ def ends_early_after_a_restart(_):
         (resumes_by_itself, 1, "remove the script's own resume"),
         (has_another_shape, 2, "shard 1: .*don't fit the model"),
         (diverges, 1, "diverged in round 0"),
+        (unfreezes_a_layer, 1, "trained_later"),
         (keeps_an_object, 1, "has a pathlib"),
         (ends_early_after_a_restart, 1, "ended before it had reached the job's round"),
         (lambda _: begin(evry=5), 1, "`evry` is no option"),
@@ -252,3 +260,20 @@ def test_a_stored_name_cannot_leave_its_output(tmp_path, name):
     with pytest.raises(ScriptRefused, match="isn't below"):
         Output(tmp_path / "out").restore(hostile)
     assert not (tmp_path / "outside").exists()
+
+
+def test_a_resumed_script_can_change_its_learning_rate():
+    def declare(rate):
+        optimizer = torch.optim.SGD([torch.zeros(1)], rate)
+        scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda epoch: 0.5**epoch)
+        declared = Declared()
+        declared.add("objects", [optimizer, scheduler])
+        return declared, scheduler
+
+    old, scheduler = declare(8.0)
+    scheduler.step()
+    new, scheduler = declare(2.0)
+    new.load_state_dict(old.state_dict())
+    assert scheduler.optimizer.param_groups[0]["lr"] == 1.0
+    scheduler.step()
+    assert scheduler.get_last_lr() == [0.5]

@@ -1,12 +1,11 @@
-"""A trainer with several ranks, for the part `bits`. FSDP2 shards the model, and the state of
-AdamW is so large that a trainer replays it after a crash."""
+"""A trainer with several ranks, for the part `bits`. FSDP2 shards the model, and the momentum of
+its ranks is so large that a trainer replays it after a crash."""
 
 import argparse
 
 import torch
 import torch.distributed as dist
 from torch.distributed.fsdp import fully_shard
-from torch.utils.data import DataLoader, TensorDataset
 
 import raftgrid
 
@@ -27,15 +26,19 @@ layers = [
     torch.nn.Linear(width, 1),
 ]
 model = fully_shard(torch.nn.Sequential(*layers))
-optimizer = torch.optim.AdamW(model.parameters(), lr=1e-4)
-loader = DataLoader(
-    TensorDataset(inputs, inputs.sum(dim=1, keepdim=True)), batch_size=args.batch, shuffle=True
-)
-with raftgrid.DiLoCo(model, optimizer, every=2) as run:
-    for features, targets in run.batches(loader):
-        optimizer.zero_grad()
-        torch.nn.functional.mse_loss(model(features), targets).backward()
-        optimizer.step()
+job = raftgrid.init()
+job.init_model(model, raftgrid.DiLoCo())
+for step in job.rounds():
+    step.load(model)
+    own = [each.detach().to_local() for each in model.parameters()]
+    velocities = step.state or [torch.zeros_like(each, dtype=torch.float64) for each in own]
+    features = inputs[step.rows(len(inputs), args.batch)]
+    torch.nn.functional.mse_loss(model(features), features.sum(dim=1, keepdim=True)).backward()
+    for parameter, velocity in zip(model.parameters(), velocities):
+        velocity.mul_(0.9).add_(parameter.grad.to_local())
+        parameter.detach().to_local().sub_(velocity.float(), alpha=1e-4)
+    step.push_delta(None, model, state=velocities)
+job.load_final(model)
 weight = model[0].weight.detach().full_tensor()
 if dist.get_rank() == 0:
     weight.numpy().tofile(args.save)

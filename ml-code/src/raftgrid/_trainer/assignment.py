@@ -94,7 +94,7 @@ class Assignment:
         if self.trainer.is_private and options.state is not None:
             raise RaftgridError(
                 "the state of a shard goes through the cluster, and this job is private: "
-                "push without state; a PyTorch loop needs DataParallel, and no GradScaler"
+                "push without state"
             )
         # A single rank copies its state after it has sent the gradient, while the round is summed.
         own = Snapshot(

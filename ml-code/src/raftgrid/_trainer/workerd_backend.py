@@ -498,6 +498,8 @@ class WorkerdBackend:
         code = error.code()
         details = error.details() or ""
         call_status.raise_if_refused(name, error)
+        if code is grpc.StatusCode.INVALID_ARGUMENT and name == "InitModel":
+            raise ScriptRefused(f"the job refuses the model: {details}") from error
         if code not in _RETRIED:
             raise RaftgridError(f"failed to call {name}: {code.name}: {details}") from error
         if os.getppid() != self._parent:

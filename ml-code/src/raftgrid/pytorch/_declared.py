@@ -7,7 +7,7 @@ from typing import Any, Dict, List, Mapping
 import torch
 
 from ..errors import ScriptRefused
-from . import _generators
+from . import _generators, _settings
 
 
 class Declared:
@@ -21,6 +21,7 @@ class Declared:
         self.values: Dict[Any, Any] = {}
         """`Run.state`."""
         self._stateful: Dict[str, Any] = {}
+        self._settings: Dict[str, _settings.Settings] = {}
 
     def add(self, name: str, value: Any) -> None:
         """Ignores None. Raises ScriptRefused for an object whose state it can't get."""
@@ -34,6 +35,7 @@ class Declared:
             self._stateful[name] = value
             if isinstance(value, torch.optim.Optimizer):
                 self.optimizers.append(value)
+                self._settings[name] = _settings.of_optimizer(value)
         elif isinstance(value, (list, tuple)) and value:
             for number, item in enumerate(value):
                 self.add(f"{name}_{number}", item)
@@ -42,6 +44,13 @@ class Declared:
                 f"`{name}` is no option of raftgrid, and a {type(value).__name__} has no state to "
                 "store: give it state_dict and load_state_dict, or keep it in run.state"
             )
+
+    def add_later(self, name: str, value: Any) -> None:
+        """Like `add`, when the job has its model already."""
+        before = set(self.as_one_module().state_dict())
+        self.add(name, value)
+        if set(self.as_one_module().state_dict()) != before:
+            raise ScriptRefused(f"`{name}` has tensors to average: pass them to Run itself")
 
     def as_one_module(self) -> Any:
         """Returns all that is averaged. A single module keeps the names of its tensors."""
@@ -58,13 +67,16 @@ class Declared:
 
     def state_dict(self) -> Dict[str, Any]:
         objects = {name: each.state_dict() for name, each in self._stateful.items()}
-        return {"objects": objects, "values": self.values}
+        return {"objects": objects, "values": self.values, "settings": self._settings}
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """An object that a changed script has added keeps its state."""
         for name, each in self._stateful.items():
             if name in state["objects"]:
                 each.load_state_dict(state["objects"][name])
+        for name, new in self._settings.items():
+            old = state["settings"].get(name, new)
+            _settings.apply_changes(self._stateful[name], old, new, self._stateful.values())
         _assign(self.values, state["values"])
 
 

@@ -105,12 +105,23 @@ class Run(Shard):
         self._has_skipped_epochs = False
         self._loader_generators = _generators.OfLoaders()
         self._declared.add("generators of loaders", self._loader_generators)
-        for optimizer in self._declared.optimizers:
-            # Accelerate wraps optimizers.
-            getattr(optimizer, "optimizer", optimizer).register_step_post_hook(self._count_update)
+        self._watch(self._declared.optimizers)
         self._join()
         if self._target is not None:
             self._restore()
+
+    def declare(self, **named: Any) -> None:
+        """Adds objects that are made after the `Run`, such as a scheduler that needs `len(loader)`,
+        or the optimizer of a second phase. They are restored where the loop goes on.
+
+        Raises:
+            ScriptRefused: one of them is a module or a tensor, or has no state.
+        """
+        known = len(self._declared.optimizers)
+        for name, value in named.items():
+            with self._refusals():
+                self._declared.add_later(name, value)
+        self._watch(self._declared.optimizers[known:])
 
     def epochs(self, count: int) -> Iterable[int]:
         """Like `range(count)`. After a crash, it begins with the epoch of the stored state."""
@@ -254,6 +265,11 @@ class Run(Shard):
             has_synced = self._updates >= self._every and cursor.fetched != length
             if has_synced:
                 self._sync(Kind.STEPS)
+
+    def _watch(self, optimizers: List[Any]) -> None:
+        for optimizer in optimizers:
+            # Accelerate wraps optimizers.
+            getattr(optimizer, "optimizer", optimizer).register_step_post_hook(self._count_update)
 
     def _count_update(self, *_: Any) -> None:
         if not self._has_stepped:

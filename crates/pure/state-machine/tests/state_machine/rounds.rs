@@ -518,7 +518,7 @@ fn different_platform_fingerprints_are_noted_or_refused() {
     for pinned in [false, true] {
         let mut world = World::with_nodes();
         let epochs = world
-            .training(JOB, |train| train.platform = if pinned { "" } else { "any" }.to_owned());
+            .training(JOB, |train| train.platform = if pinned { "same" } else { "" }.to_owned());
         world.gradient(JOB, 0, 0, 0, epochs[0], "g");
         assign_shard(&mut world, 1, 1, epochs[1], false);
         let artifact = world.begin(JOB, "gradient", "h");

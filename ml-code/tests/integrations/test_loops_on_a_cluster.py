@@ -1,0 +1,166 @@
+"""`raftgrid.Run`, `Trainer` and Lightning with real replicas and workers."""
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+torch = pytest.importorskip("torch")
+
+HERE = Path(__file__).parent
+EXAMPLES = HERE.parents[1] / "examples/pytorch"
+MAIN = """
+import ast, importlib, os, signal, sys
+from pathlib import Path
+import toy_training, torch
+
+options = ast.literal_eval(sys.argv[2])
+mark = options.pop("mark", None)
+puts = options.pop("puts", False)
+batches = []
+
+def before_forward(module, _):
+    if isinstance(module, toy_training.Classifier) and module.training:
+        batches.append(None)
+        if puts:
+            torch.zeros(2).put_(torch.tensor([0]), torch.ones(1))
+        if mark and len(batches) == 9 and not Path(mark).exists():
+            Path(mark).touch()
+            os.kill(os.getpid(), signal.SIGKILL)
+
+torch.nn.modules.module.register_module_forward_pre_hook(before_forward)
+importlib.import_module(sys.argv[1] + "_script").script(options.pop("ported", True), **options)
+"""
+
+
+class Trainings:
+    """Submits the scripts of this folder to a cluster."""
+
+    def __init__(self, grid, folder):
+        self.grid = grid
+        self.folder = folder
+        self.mark = str(folder / "killed")
+        """With the option `mark`, the script kills itself once."""
+        self.script = folder / "code/train.py"
+        self.script.parent.mkdir()
+        self.script.write_text(MAIN)
+        for path in [*HERE.glob("*_script.py"), HERE / "toy_training.py"]:
+            shutil.copy(path, self.script.parent)
+
+    def train(self, name, *flags, kind="plain", **options):
+        flags = ["--name", name, "--outputs", "final.pt", *flags]
+        self.grid.run("train", self.script, *flags, "--", kind, repr(options))
+        return self.wait(name)
+
+    def resume(self, name, *words):
+        self.grid.run("job", "resume", name, *words)
+        return self.wait(name)
+
+    def wait(self, name):
+        self.grid.run("job", "watch", name, check=False)
+        return self.grid.json("job", "describe", name)
+
+    def assert_output_equals(self, job, folder):
+        assert job["phase"] == "completed", job["reason"]
+        path = self.folder / f"{job['job']}.pt"
+        self.grid.run("artifact", "get", f"{job['job']}/outputs/final.pt", path)
+        torch.testing.assert_close(
+            torch.load(path), torch.load(folder / "final.pt"), rtol=0, atol=0
+        )
+
+
+@pytest.fixture
+def trainings(shared_cluster, tmp_path):
+    return Trainings(shared_cluster, tmp_path)
+
+
+def test_a_loop_survives_a_kill_pauses_at_its_limit_and_gets_more_epochs(trainings, jobs):
+    from plain_script import script
+
+    job = trainings.train("parts", "--shards", 2, "--rounds", 5, mark=trainings.mark)
+    assert (job["phase"], job["rounds_committed"]) == ("paused", 5), job["reason"]
+    assert trainings.resume("parts", "--rounds", 99)["phase"] == "completed"
+    job = trainings.resume("parts", "--", "plain", {"epochs": 4})
+    trainings.assert_output_equals(job, jobs.port(script, 2, epochs=4).folders[0])
+    assert Path(trainings.mark).exists()
+    assert trainings.grid.json("job", "audit", "parts")["reproducible"] == "yes"
+
+
+@pytest.mark.campaign
+def test_forgotten_state_pauses_the_job_at_its_first_restart(trainings):
+    job = trainings.train("forgets", mark=trainings.mark, forgets="optimizer")
+    assert job["phase"] == "paused" and "repeated round 1 with another result" in job["reason"]
+    assert trainings.resume("forgets")["phase"] == "completed"
+    assert trainings.grid.run("job", "audit", "forgets", check=False).returncode == 3
+
+
+def test_a_refusal_is_not_retried(trainings):
+    job = trainings.train("refused", "--shards", 2, "--trainers", 1)
+    assert job["phase"] == "failed" and "leave out --trainers" in job["reason"]
+    assert job["tasks"][0]["attempt"] == 1
+
+
+@pytest.mark.campaign
+def test_an_operation_without_a_deterministic_kernel_is_named_and_runs(trainings):
+    assert trainings.train("put", "--retries", 0, puts=True)["phase"] == "completed"
+    audit = trainings.grid.json("job", "audit", "put")
+    assert "put_, which has no deterministic kernel" in audit["reproducible_reason"]
+
+
+@pytest.mark.campaign
+def test_a_branch_and_a_return_end_with_the_same_model(trainings):
+    whole = trainings.train("whole", "--shards", 2)
+    branch = trainings.train("branch", "--shards", 2, "--from", "whole@3")
+    back = trainings.resume("whole", "--from-round", 2)
+    assert {(job["phase"], job["model_sha256"]) for job in (branch, back)} == {
+        ("completed", whole["model_sha256"])
+    }
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize(
+    "kind, options",
+    [
+        (
+            "trainer",
+            {"lr_scheduler_type": "constant", "load_best_model_at_end": False, "eval_steps": 5},
+        ),
+        ("lightning", {}),
+    ],
+    ids=["trainer", "lightning"],
+)
+def test_a_finished_training_gets_more_epochs(trainings, jobs, kind, options):
+    script = pytest.importorskip(f"{kind}_script").script
+    assert trainings.train(kind, kind=kind, epochs=2, **options)["phase"] == "completed"
+    job = trainings.resume(kind, "--", kind, {"epochs": 4, **options})
+    trainings.assert_output_equals(job, jobs.original(script, epochs=4, **options))
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize(
+    "kind, options", [("trainer", {}), ("lightning", {"devices": 2})], ids=["trainer", "lightning"]
+)
+def test_two_ranks_with_a_kill_equal_the_original_under_torchrun(trainings, kind, options):
+    job = trainings.train(
+        f"ranks-{kind}", "--processes", 2, kind=kind, mark=trainings.mark, **options
+    )
+    torchrun = [sys.executable, "-m", "torch.distributed.run", "--nproc-per-node=2"]
+    on_loopback = ["--rdzv-backend=c10d", "--rdzv-endpoint=127.0.0.1:0", "--local-addr=127.0.0.1"]
+    subprocess.run(
+        [*torchrun, *on_loopback, trainings.script, kind, repr({"ported": False, **options})],
+        env=trainings.grid.environ | {"GLOO_SOCKET_IFNAME": "lo"},
+        cwd=trainings.folder,
+        check=True,
+    )
+    trainings.assert_output_equals(job, trainings.folder)
+    assert Path(trainings.mark).exists()
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("name", ["plain", "trainer", "lightning_module"])
+def test_an_example_learns(shared_cluster, name):
+    flags = ["--name", f"example-{name}", "--shards", 2, "--aggregators", "workers", "--watch"]
+    shared_cluster.run("train", EXAMPLES / f"{name}.py", *flags)
+    assert shared_cluster.json("job", "describe", f"example-{name}")["result"]["test_loss"] < 2.6
