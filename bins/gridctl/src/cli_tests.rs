@@ -122,7 +122,10 @@ fn words_after_two_dashes_belong_to_the_script() {
         "gridctl train a.py --name n --shards 6 --trainers 3 --rounds 60 --watch -- --lr 0.1";
     let Command::Train(train) = cli(line).command else { panic!("{line} is not train") };
     assert_eq!(train.args, ["--lr", "0.1"]);
-    assert_eq!((train.shards, train.trainers, train.rounds, train.watch), (6, 3, 60, true));
+    assert_eq!(
+        (train.shards, train.trainers, train.rounds, train.watch),
+        (6, Some(3), Some(60), true)
+    );
     assert_eq!(train.verify, 0.01);
 }
 

@@ -212,16 +212,11 @@ fn step(algorithm: &str, elements: usize, tensor_files: &[TensorFile<'_>]) {
     let optimizer = ServerOptimizer::from_proto(&optimizer(algorithm)).expect("valid");
     let (_, data) = tensor_files[1].tensors().next().expect("one tensor");
     let gradient = Mean { data: data.to_vec(), weight_sum: 1.0, changes: vec![false] };
-    let state = optimizer
-        .step(&tensor_files[0], (&gradient, &Default::default()), None)
-        .expect("a valid step")
-        .state;
+    let state = optimizer.step(&tensor_files[0], &gradient, None).expect("a valid step").state;
     let state = TensorFile::parse(&state).expect("a valid tensor file");
     let taken = best(|| {
         std::hint::black_box(
-            optimizer
-                .step(&tensor_files[0], (&gradient, &Default::default()), Some(&state))
-                .expect("a valid step"),
+            optimizer.step(&tensor_files[0], &gradient, Some(&state)).expect("a valid step"),
         );
     });
     print(&format!("{algorithm}'s step"), elements, elements * 4, taken);

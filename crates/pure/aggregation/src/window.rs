@@ -66,16 +66,6 @@ pub(crate) fn first_elements(model: &Layout) -> Vec<usize> {
 }
 
 impl Window {
-    /// Returns the window of all tensors. Unlike others, it has pieces for empty tensors too.
-    pub(crate) fn whole(model: &Layout) -> Self {
-        let piece =
-            |(tensor, spec): (usize, &TensorSpec)| Piece { tensor, elements: 0..spec.elements() };
-        Self {
-            pieces: model.tensors().iter().enumerate().map(piece).collect(),
-            layout: Arc::new(model.clone()),
-        }
-    }
-
     /// `firsts` are the model's [`first_elements`].
     pub(crate) fn new(model: &Layout, firsts: &[usize], range: Range<usize>) -> Self {
         let mut pieces = Vec::new();

@@ -12,7 +12,6 @@ from typing import Any, Dict, Iterable, List, NamedTuple, Optional
 
 from .._tensors import adapter, tensor_file
 from .._tensors.frozen import Description
-from .._tensors.torch_module import SHARED_PREFIX
 from ..errors import RaftgridError
 from . import artifacts
 from .control_plane import Client
@@ -88,7 +87,7 @@ def _read(data: tensor_file.Buffer) -> Dict[str, _Tensor]:
     return {
         name: _Tensor(entry["dtype"], entry["shape"], body[slice(*entry["data_offsets"])])
         for name, entry in json.loads(header).items()
-        if name != "__metadata__" and not name.startswith(SHARED_PREFIX)
+        if name != "__metadata__"
     }
 
 

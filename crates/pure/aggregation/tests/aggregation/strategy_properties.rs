@@ -290,7 +290,7 @@ proptest! {
                     .as_deref()
                     .map(|bytes| TensorFile::parse(bytes).expect("a valid tensor file"));
                 let next = optimizer
-                    .step(&parsed, (&mean, &Default::default()), old.as_ref())
+                    .step(&parsed, &mean, old.as_ref())
                     .expect("finite");
                 assert_eq!(
                     TensorFile::parse(&next.state).expect("a tensor file").layout(),
