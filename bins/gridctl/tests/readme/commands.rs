@@ -104,7 +104,7 @@ const PYTORCH: Page = Page {
     path: "docs/tutorial/train-with-pytorch.md",
     needs_cluster: false,
     check: |_, printed| {
-        assert_eq!((row(printed, "accepted"), row(printed, "lost")), ("1200", "0"), "{printed}");
+        assert_eq!((row(printed, "accepted"), row(printed, "lost")), ("40", "0"), "{printed}");
     },
 };
 
@@ -125,7 +125,7 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("README.md", "make demo"),
     // It installs a package.
     ("docs/tutorial/bring-your-own-code/flower.md", ".venv/bin/pip install"),
-    // ml-code/tests/integrations/test_pytorch.py runs these examples if it has their packages.
+    // ml-code/tests/integrations/test_loops_on_a_cluster.py runs these examples.
     (
         "docs/tutorial/bring-your-own-code/hugging-face.md",
         ".venv/bin/python ml-code/examples/pytorch/",
@@ -134,7 +134,6 @@ const NOT_RUN: &[(&str, &str)] = &[
         "docs/tutorial/bring-your-own-code/lightning.md",
         ".venv/bin/python ml-code/examples/pytorch/",
     ),
-    ("docs/tutorial/bring-your-own-code/pytorch.md", ".venv/bin/python ml-code/examples/pytorch/"),
     ("docs/tutorial/fine-tune-a-language-model.md", ""),
 ];
 
