@@ -21,9 +21,9 @@ from transformers import TrainerCallback
 from transformers.integrations import get_reporting_integration_callbacks
 from transformers.trainer import TRAINER_STATE_NAME
 from transformers.trainer_callback import ExportableState
+from transformers.trainer_utils import has_length
 
 from .optimizer import Optimizer
-from .pytorch import _data
 from .pytorch._cursor import Cursor, start_persistent_workers
 from .pytorch._messages import Kind
 from .pytorch._shard import EVERY_DEFAULT, Shard
@@ -71,6 +71,8 @@ class TrainerRun(Shard, TrainerCallback):
         self._cursor: Optional[Cursor] = None
         """None before the first batch of an epoch."""
         self._skipped_batches = 0
+        self._epoch = -1
+        """Counts the passes over a stream, which a resumed `Trainer` forgets."""
         self._is_model_synced = False
         """Whether no evaluation and no update has run since the last sync."""
         if self._is_in_job:
@@ -118,9 +120,7 @@ class TrainerRun(Shard, TrainerCallback):
             self._refuse("the Trainer has no train_dataset: use run.shard_of, and split=False")
         if isinstance(dataset, dict):
             return type(dataset)({name: self._split(each) for name, each in dataset.items()})
-        own = self.shard_of(dataset)
-        if isinstance(own, _data.Rows):
-            own.interleave()
+        own = self.shard_of(dataset, consecutive=False)
         datasets = sys.modules.get("datasets")
         if datasets is None or own is dataset:
             return own
@@ -153,6 +153,8 @@ class TrainerRun(Shard, TrainerCallback):
             "step": self._host.state.global_step,
             "state": json.dumps(dataclasses.asdict(self._host.state)),
             "callbacks": json.dumps([each.state() for each in self._stateful_callbacks()]),
+            "epoch": self._epoch,
+            "position": self._cursor.fetched if self._cursor else 0,
             "marks": self._cursor.marks() if self._cursor else {},
         }
 
@@ -183,6 +185,7 @@ class TrainerRun(Shard, TrainerCallback):
             self._arrive()
 
     def on_epoch_begin(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        self._epoch = self._target["epoch"] if self._target else self._epoch + 1
         self._cursor = None
         self._is_model_synced = False
 
@@ -195,20 +198,24 @@ class TrainerRun(Shard, TrainerCallback):
         """Here the evaluation and the save of the last step are done."""
         if self._cursor is None:
             self._cursor = Cursor(self._loader, self._declared.generators, batches)
+            if not has_length(self._loader) and hasattr(self._loader, "set_epoch"):
+                self._loader.set_epoch(self._epoch)
             # Other callbacks may ask for an evaluation, so this one comes last.
             self._host.add_callback(self._host.pop_callback(self))
         if self._target is not None:
-            self._seek(self._cursor, self._target["marks"])
-        elif self._needs_state() and self._is_between_generations():
+            self._seek(self._cursor, self._target)
+        if self._needs_state() and self._is_between_generations():
             self._keep(self._capture(self._place(), with_model=not self._is_model_synced))
         return self._fetch_batches(self._cursor, *args, **options)
 
-    def _seek(self, cursor: Cursor, marks: Dict[int, Any]) -> None:
-        if self._skipped_batches == 0:
+    def _seek(self, cursor: Cursor, place: Dict[str, Any]) -> None:
+        position = self._skipped_batches if has_length(self._loader) else place["position"]
+        marks = place["marks"]
+        if position == 0:
             # The state behind a finished training has the cursor of its last epoch.
             marks = {0: marks[max(marks)]}
         with self._refusals():
-            cursor.seek(self._skipped_batches, marks)
+            cursor.seek(position, marks)
         self._arrive()
 
     def _is_between_generations(self) -> bool:

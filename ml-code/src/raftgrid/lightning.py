@@ -29,7 +29,7 @@ from torch.utils.data import DataLoader, RandomSampler, SequentialSampler
 from torch.utils.data.distributed import DistributedSampler
 
 from .optimizer import Optimizer
-from .pytorch import _data, _settings
+from .pytorch import _data, _parts, _settings
 from .pytorch._cursor import Cursor, start_persistent_workers
 from .pytorch._files import Output
 from .pytorch._messages import Kind
@@ -99,6 +99,7 @@ class Rounds(Shard, Callback):
         self._is_resumed_epoch = False
         self._omitted_steps: List[Callable[[], None]] = []
         self._settings: List[_settings.Settings] = []
+        self._is_saving = False
         self._join()
         if self._is_in_job:
             self._make_checkpoint_folder()
@@ -109,7 +110,7 @@ class Rounds(Shard, Callback):
             return loader
         if isinstance(loader, (dict, tuple)):
             self._refuse("run.loader takes one loader: join their data sets with StackDataset")
-        _data.interleave_if_shuffled(loader)
+        _data.arrange_for(loader)
         if isinstance(loader, DataLoader):
             loader = self._prepare(loader)
         return _Loader(loader, self._begin_pass)
@@ -152,7 +153,12 @@ class Rounds(Shard, Callback):
     def _save(self, trainer: Any, position: int, marks: Dict[int, Any]) -> Dict[str, Any]:
         """Writes Lightning's checkpoint, and returns the place."""
         self._trainer.island.from_first(lambda: shutil.rmtree(self._path, ignore_errors=True))
+        self._is_saving = True
         trainer.save_checkpoint(self._path, weights_only=False)
+        self._is_saving = False
+        if self._path.is_file():
+            with self._refusals():
+                _parts.check_is_trusted(self._path)
         return {
             "step": trainer.global_step,
             "epoch": trainer.current_epoch,
@@ -179,6 +185,12 @@ class Rounds(Shard, Callback):
         for number, saver in enumerate(_savers(trainer) if self._is_in_job else ()):
             saver.dirpath = self._own_folder(str(saver.dirpath))
             self._keep_folder(f"dirpath {number}", saver.dirpath)
+
+    def on_save_checkpoint(self, trainer: Any, pl_module: Any, checkpoint: Dict[str, Any]) -> None:
+        """`fit` needs no hyperparameters, and refuses to load some, such as paths."""
+        for key in list(checkpoint) if self._is_saving else ():
+            if key.endswith(("hyper_parameters", "hparams_type")):
+                del checkpoint[key]
 
     def on_load_checkpoint(self, trainer: Any, pl_module: Any, checkpoint: Dict[str, Any]) -> None:
         """Each attempt has another folder, in which `ModelCheckpoint` would forget its best."""
@@ -216,9 +228,11 @@ class Rounds(Shard, Callback):
     def on_train_batch_start(self, trainer: Any, pl_module: Any, batch: Any, index: int) -> None:
         """Here the validation, the checkpoints and the hooks of the last round are done."""
         if self._target is not None:
+            if self._is_resumed_epoch:
+                pl_module.on_train_epoch_start()  # it may set attributes that no checkpoint has
             # The state behind a finished training is from before this batch was fetched.
             self._arrive(with_generators=self._is_resumed_epoch)
-        elif self._cursor and self._needs_state() and index % trainer.accumulate_grad_batches == 0:
+        if self._cursor and self._needs_state() and index % trainer.accumulate_grad_batches == 0:
             place = self._save(trainer, index, self._cursor.marks(with_next=False))
             self._keep(self._capture(place, with_model=True))
 

@@ -34,6 +34,8 @@ def fork(script, folder, variables):
         script()
         atexit._run_exitfuncs()
         os._exit(0)
+    except SystemExit as stop:
+        os._exit(stop.code)
     except BaseException:
         traceback.print_exc()
     finally:

@@ -18,14 +18,18 @@ class Module(L.LightningModule):
     def __init__(self, dtype, sgd, plateau):
         super().__init__()
         self.classifier = Classifier(dtype, dropout=0.0 if sgd else 0.2)
+        self.save_hyperparameters({"folder": Path("data")}, logger=False)
         self.sgd = sgd
         self.plateau = plateau
 
+    def on_train_epoch_start(self):
+        self.scale = 1 if self.sgd else 1 + self.current_epoch
+
     def training_step(self, batch):
-        return self.classifier(**batch)["loss"]
+        return self.scale * self.classifier(**batch)["loss"]
 
     def validation_step(self, batch):
-        loss = self.training_step(batch)
+        loss = self.classifier(**batch)["loss"]
         self.log("held_out", loss + self.current_epoch, batch_size=32)
         if not self.trainer.sanity_checking:
             note("evaluations.txt", self.global_step, loss.item())

@@ -26,7 +26,7 @@ def before_forward(module, _):
         batches.append(None)
         if puts:
             torch.zeros(2).put_(torch.tensor([0]), torch.ones(1))
-        if mark and len(batches) == 9 and not Path(mark).exists():
+        if mark and len(batches) == 5 and not Path(mark).exists():
             Path(mark).touch()
             os.kill(os.getpid(), signal.SIGKILL)
 
@@ -76,13 +76,13 @@ def trainings(shared_cluster, tmp_path):
     return Trainings(shared_cluster, tmp_path)
 
 
-def test_a_loop_survives_a_kill_pauses_at_its_limit_and_gets_more_epochs(trainings, jobs):
+def test_a_loop_pauses_at_its_limit_gets_more_epochs_and_survives_a_kill(trainings, jobs):
     from plain_script import script
 
-    job = trainings.train("parts", "--shards", 2, "--rounds", 5, mark=trainings.mark)
+    job = trainings.train("parts", "--shards", 2, "--rounds", 5)
     assert (job["phase"], job["rounds_committed"]) == ("paused", 5), job["reason"]
     assert trainings.resume("parts", "--rounds", 99)["phase"] == "completed"
-    job = trainings.resume("parts", "--", "plain", {"epochs": 4})
+    job = trainings.resume("parts", "--", "plain", {"epochs": 4, "mark": trainings.mark})
     trainings.assert_output_equals(job, jobs.port(script, 2, epochs=4).folders[0])
     assert Path(trainings.mark).exists()
     assert trainings.grid.json("job", "audit", "parts")["reproducible"] == "yes"
@@ -90,7 +90,7 @@ def test_a_loop_survives_a_kill_pauses_at_its_limit_and_gets_more_epochs(trainin
 
 @pytest.mark.campaign
 def test_forgotten_state_pauses_the_job_at_its_first_restart(trainings):
-    job = trainings.train("forgets", mark=trainings.mark, forgets="optimizer")
+    job = trainings.train("forgets", mark=trainings.mark, forgets="optimizer", every=2)
     assert job["phase"] == "paused" and "repeated round 1 with another result" in job["reason"]
     assert trainings.resume("forgets")["phase"] == "completed"
     assert trainings.grid.run("job", "audit", "forgets", check=False).returncode == 3

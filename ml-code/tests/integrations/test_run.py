@@ -97,6 +97,19 @@ def two_models_and_a_loss_with_parameters(_):
     torch.save([*models, scale], "final.pt")
 
 
+def counts_in_a_tensor_and_breaks_at_the_top(_):
+    run, model, update = begin()
+    count = run.state.setdefault("count", torch.zeros(1))
+    for step in run.batches(itertools.count()):
+        if step == 12:
+            break
+        loss = update()
+        count += 1
+    run.sync()
+    note("losses.txt", loss)
+    torch.save([model, run.state], "final.pt")
+
+
 def one_shard_is_much_longer(_):
     run, model, update = begin(every=1)
     for _ in run.epochs(2):
@@ -123,6 +136,7 @@ def another_shard_ends_first(_):
         (two_phases_with_means, [1, 3, 6, 8, 11]),
         (updates_by_hand_with_average, [3]),
         (two_models_and_a_loss_with_parameters, [3]),
+        (counts_in_a_tensor_and_breaks_at_the_top, [2, 4]),
         (one_shard_is_much_longer, [20, 38, 40]),
         (another_shard_ends_first, [2]),
     ],
@@ -134,6 +148,17 @@ def test_ordinary_loops_survive_kills_and_end_with_one_model(jobs, script, kills
     for path in calm.folders[0].glob("losses.txt"):
         path.unlink()
     assert_same_files(calm.folders[0], calm.folders[1])
+
+
+def test_a_while_loop_around_uneven_shards_ends_with_the_main_shard(jobs):
+    def script(_):
+        run, _, update = begin()
+        while run.state.setdefault("steps", 0) < 15:
+            for _ in run.batches(run.shard_of(range(9))):
+                update()
+                run.state["steps"] += 1
+
+    jobs.port(script, 2, [4])
 
 
 def only_main_takes_a_mean(_):
@@ -235,7 +260,7 @@ def test_without_a_cluster_the_port_equals_the_original(jobs):
 def test_only_a_loader_that_shuffles_gets_interleaved_rows(shuffle, expected):
     loader = DataLoader(_data.split(list(range(10)), 1, 3), shuffle=shuffle)
     assert len(loader) == 3
-    _data.interleave_if_shuffled(loader)
+    _data.arrange_for(loader)
     assert sorted(map(int, loader)) == expected
 
 

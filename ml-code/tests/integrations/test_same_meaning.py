@@ -75,6 +75,7 @@ TRAPS = [
     ("trainer", {"dataloader_num_workers": 1, "noise": 0.1, "save_strategy": "best"}),
     ("trainer", {"gradient_accumulation_steps": 3, "every": 2, "eval_on_start": True}),
     ("trainer", {"eval_strategy": "epoch", "save_strategy": "epoch"}),
+    ("trainer", {"streams": True, "max_steps": 25}),
     ("trainer", {"patience": 2}),
     ("lightning", {"accumulate_grad_batches": 3, "every": 2, "noise": 0.1}),
     ("lightning", {"val_check_interval": 5}),

@@ -5,6 +5,7 @@ from toy_training import Classifier, Points, note
 from transformers import EarlyStoppingCallback, Trainer, TrainingArguments, set_seed
 
 from raftgrid.huggingface import attach
+from raftgrid.pytorch._data import Stream
 
 SETTINGS = {
     "output_dir": "out",
@@ -30,10 +31,11 @@ SGD = {
 
 
 def script(ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, **traps):
-    """traps: `noise`, `collator`, `patience`, `resumes`, and training arguments."""
+    """traps: `noise`, `streams`, `collator`, `patience`, `resumes`, and training arguments."""
     set_seed(1)
     model = Classifier(dtype, dropout=0.0 if sgd else 0.2)
     data = Points(rows, noise=traps.pop("noise", 0.0))
+    data = Stream(data, 0, 1) if traps.pop("streams", False) else data
     collator = traps.pop("collator", None)
     callbacks = [EarlyStoppingCallback(traps.pop("patience", 99), 10.0)]
     resumes = traps.pop("resumes", True)

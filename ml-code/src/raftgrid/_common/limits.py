@@ -56,6 +56,8 @@ PROBLEM_CHARACTERS_MAX = 2048
 """Length of what a trainer reports about its script."""
 SKETCHED_VALUES = 4096
 """About so many values of each tensor measure how far a replay is from the accepted step."""
+EMPTY_LOOPS_MAX = 1000
+"""Loops that the main shard may begin after the end of its job."""
 SAMPLED_ROWS = 8
 """Rows of a data set that the trainers compare."""
 CARRIED_MODELS_MAX = 4

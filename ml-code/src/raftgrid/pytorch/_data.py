@@ -7,12 +7,12 @@ import math
 import os
 import random
 import zlib
-from typing import Any, Iterator, List, Mapping, Sequence
+from functools import partial
+from typing import Any, Iterator, List, Mapping, Optional, Sequence
 
 import numpy as np
 import torch
-from torch.utils.data import Dataset, IterableDataset, RandomSampler
-from torch.utils.data.distributed import DistributedSampler
+from torch.utils.data import DataLoader, Dataset, IterableDataset, SequentialSampler
 
 from .._common.limits import SAMPLED_ROWS, SKETCHED_VALUES
 from . import _generators
@@ -24,18 +24,22 @@ _ROUNDING = 1e-6
 class Rows(Dataset):
     """A shard's rows of a data set. The sizes of the shards differ by at most one.
 
-    They are consecutive, because a script may need their order. A loader that shuffles them gets
-    every S-th row instead. Otherwise a data set that is sorted by class, like an `ImageFolder`,
-    would give each shard other classes.
+    A script that reads them in order may need consecutive rows, as for a hidden state. Any other
+    gets every S-th row, because a data set like an `ImageFolder` is sorted by class.
+
+    consecutive: None lets `arrange` decide.
     """
 
-    def __init__(self, dataset: Any, shard: int, num_shards: int) -> None:
+    def __init__(
+        self, dataset: Any, shard: int, num_shards: int, consecutive: Optional[bool]
+    ) -> None:
         self.dataset = dataset
-        self.indices = _consecutive(len(dataset), shard, num_shards)
-        self._interleaved = range(shard, len(dataset), num_shards)
+        self._rows = partial(_rows, len(dataset), shard, num_shards)
+        self._chosen = consecutive
+        self.arrange(is_read_in_order=isinstance(dataset, (list, tuple)))
 
-    def interleave(self) -> None:
-        self.indices = self._interleaved
+    def arrange(self, is_read_in_order: bool) -> None:
+        self.indices = self._rows(is_read_in_order if self._chosen is None else self._chosen)
 
     def __len__(self) -> int:
         return len(self.indices)
@@ -68,25 +72,25 @@ class Stream(IterableDataset):
             self.dataset.set_epoch(epoch)
 
 
-def split(data: Any, shard: int, num_shards: int) -> Any:
+def split(data: Any, shard: int, num_shards: int, consecutive: Optional[bool] = None) -> Any:
     """See `Run.shard_of`."""
     if num_shards == 1:
         return data
     if is_stream(data):
         return Stream(data, shard, num_shards)
     if isinstance(data, (torch.Tensor, np.ndarray, range, str)):
-        rows = _consecutive(len(data), shard, num_shards)
-        return data[rows.start : rows.stop]
-    return Rows(data, shard, num_shards)
+        rows = _rows(len(data), shard, num_shards, consecutive is not False)
+        return data[rows.start : rows.stop : rows.step]
+    return Rows(data, shard, num_shards, consecutive)
 
 
-def interleave_if_shuffled(loader: Any) -> None:
+def arrange_for(loader: Any) -> None:
     """See `Rows`."""
-    sampler: Any = getattr(loader, "sampler", None)
-    shuffles_for_ranks = isinstance(sampler, DistributedSampler) and sampler.shuffle
-    shuffles = isinstance(sampler, RandomSampler) or shuffles_for_ranks
-    if shuffles and isinstance(loader.dataset, Rows):
-        loader.dataset.interleave()
+    loader = getattr(loader, "iterable", loader)  # inside of tqdm
+    if not isinstance(loader, DataLoader) or not isinstance(loader.dataset, Rows):
+        return
+    sampler = getattr(loader.batch_sampler or loader, "sampler", None)
+    loader.dataset.arrange(is_read_in_order=isinstance(sampler, SequentialSampler))
 
 
 def fingerprint(data: Any) -> List[float]:
@@ -111,7 +115,9 @@ def is_stream(data: Any) -> bool:
     return isinstance(data, IterableDataset) or not hasattr(data, "__getitem__")
 
 
-def _consecutive(total: int, shard: int, num_shards: int) -> range:
+def _rows(total: int, shard: int, num_shards: int, are_consecutive: bool) -> range:
+    if not are_consecutive:
+        return range(shard, total, num_shards)
     size, longer_shards = divmod(total, num_shards)
     start = shard * size + min(shard, longer_shards)
     return range(start, start + size + (shard < longer_shards))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Dict, List, Mapping
 
+import numpy as np
 import torch
 
 from ..errors import ScriptRefused
@@ -20,6 +21,8 @@ class Declared:
         self.generators: Dict[str, Any] = {}
         self.values: Dict[Any, Any] = {}
         """`Run.state`."""
+        self._restored: Dict[Any, Any] = {}
+        """The values of the last restore. Others may be views of the model."""
         self._stateful: Dict[str, Any] = {}
         self._settings: Dict[str, _settings.Settings] = {}
 
@@ -66,6 +69,13 @@ class Declared:
         return next(iter(joined.values())) if len(joined) == 1 else joined
 
     def state_dict(self) -> Dict[str, Any]:
+        """Raises ScriptRefused if a new process couldn't load it."""
+        for name, groups in self._settings.items():
+            if len(self._stateful[name].param_groups) != len(groups):
+                raise ScriptRefused(
+                    "an optimizer has got another group of parameters: give it all groups before "
+                    "Run, and pass the frozen layers as trained_later"
+                )
         objects = {name: each.state_dict() for name, each in self._stateful.items()}
         return {"objects": objects, "values": self.values, "settings": self._settings}
 
@@ -77,7 +87,9 @@ class Declared:
         for name, new in self._settings.items():
             old = state["settings"].get(name, new)
             _settings.apply_changes(self._stateful[name], old, new, self._stateful.values())
-        _assign(self.values, state["values"])
+        restored = _assign(self._restored, state["values"])
+        self.values.clear()
+        self.values.update(restored)
 
 
 def _assign(old: Any, new: Any) -> Any:
@@ -88,10 +100,19 @@ def _assign(old: Any, new: Any) -> Any:
         old.clear()
         old.update(items)
     elif isinstance(old, list) and isinstance(new, list):
-        old[:] = new
+        old[:] = [*map(_assign, old, new), *new[len(old) :]]
+    elif _is_same_kind_of_array(old, new):
+        old[...] = new
     elif isinstance(old, set) and isinstance(new, set):
         old.clear()
         old.update(new)
     else:
         return new
     return old
+
+
+def _is_same_kind_of_array(old: Any, new: Any) -> bool:
+    is_array = isinstance(old, (torch.Tensor, np.ndarray)) and type(old) is type(new)
+    if not is_array or getattr(old, "requires_grad", False):
+        return False
+    return (old.shape, old.dtype) == (new.shape, new.dtype)

@@ -56,7 +56,7 @@ def check(messages: Sequence[Message]) -> None:
         if (main.kind is Kind.MEAN) != (other.kind is Kind.MEAN):
             raise ScriptRefused(
                 f"shard {shard} is at {other.kind.value}, but shard 0 is at {main.kind.value}: "
-                "call run.mean on all shards at the same place, also if they aren't the main one"
+                "call run.mean on all shards, and behind run.batches if their lengths differ"
             )
         if not _data.are_equal(main.data, other.data):
             raise different_data(f"shard {shard} has another data set than shard 0")

@@ -46,13 +46,17 @@ def of_values(values: Any) -> Snapshot:
     with tempfile.TemporaryFile() as file, torch.serialization.safe_globals(_numpy_globals()):
         torch.save(values, file)
         file.seek(0)
-        unsafe = torch.serialization.get_unsafe_globals_in_checkpoint(file)
-        if unsafe:
-            raise ScriptRefused(
-                f"the declared state has a {min(unsafe)}, which torch.load doesn't trust: "
-                "use tensors, numbers, lists and dicts, or torch.serialization.add_safe_globals"
-            )
+        check_is_trusted(file)
         return Snapshot.of_file(file)
+
+
+def check_is_trusted(file: Any) -> None:
+    """Raises ScriptRefused now, and not after the first crash, if `torch.load` won't read it."""
+    if unsafe := torch.serialization.get_unsafe_globals_in_checkpoint(file):
+        raise ScriptRefused(
+            f"the state has a {min(unsafe)}, which torch.load doesn't trust: "
+            "use tensors, numbers, lists and dicts, or torch.serialization.add_safe_globals"
+        )
 
 
 def to_values(part: Snapshot) -> Any:

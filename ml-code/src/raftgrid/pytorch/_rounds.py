@@ -41,10 +41,12 @@ class Rounds:
         self._steps = deque([*assigned.replay, assigned])
         """The current step, and the later ones that the job has reached."""
         stored = Stored(self._step.round, assigned.shard_state_artifact)
-        self._uploads = Uploads(self._backend, assigned.shard, stored)
+        self._uploads = Uploads(self._backend, assigned.shard, stored, bool(assigned.replay))
         self.journal = self._island.from_first(lambda: self._download(stored))
         self.round = self.journal.round
         """It is before the current step while the script passes the rounds of its journal."""
+        self._is_own_state = bool(assigned.replay)
+        """Without a replay, the state is that of a script which the user may have changed."""
         self._final_artifact = ""
         """The state behind the script's loop, until the next update."""
         self._started_s = time.monotonic()
@@ -61,7 +63,7 @@ class Rounds:
     @property
     def has_state(self) -> bool:
         """Whether a new process could begin in the current round."""
-        return self.journal.round == self.round and bool(self.journal.state)
+        return self.journal.round == self.round and self._is_own_state and bool(self.journal.state)
 
     def load_model(self) -> None:
         """Copies the model of the current round into the script's modules."""
@@ -71,6 +73,7 @@ class Rounds:
     def keep(self, state: Parts) -> None:
         """Takes a state of the current round."""
         self.journal = Journal(self.round, state)
+        self._is_own_state = True
         if self._island.rank == 0 and not self.is_replay and not self._step.is_after_end:
             self._uploads.offer(self.round, self.journal.file_of_state())
 
@@ -93,6 +96,8 @@ class Rounds:
                 break
             own = own._replace(updates=0)
             metrics_json = "{}"
+        if messages is None:
+            self._hand_over()
         if has_changed or messages is None:
             self._final_artifact = ""
             self.load_model()
@@ -182,7 +187,7 @@ class Rounds:
         return self.journal.carried_model(version) or self._trainer.model(version, digest)
 
     def _hand_over(self) -> None:
-        """Lets a changed script resume the job in this round. It runs on another thread."""
+        """Lets a changed script resume the job in this round. Any thread can call it."""
         step = self._step
         journal = self.journal
         if self._island.rank > 0:

@@ -5,10 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Tuple, TypeVar
 
+from .._common.limits import EMPTY_LOOPS_MAX
 from ..optimizer import Optimizer
 from . import _data, _generators
 from ._cursor import Cursor, start_persistent_workers
 from ._messages import Kind, Message
+from ._parts import Parts
 from ._shard import EVERY_DEFAULT, Shard
 from ._weights import Averaging
 
@@ -99,6 +101,10 @@ class Run(Shard):
         self._scopes = [_Scope()]
         self._cursor: Optional[Cursor] = None
         """Of the current loop over batches."""
+        self._pending_state: Optional[Parts] = None
+        """From before the current batch. If the loop ends there, a new process would find it empty,
+        and its variables undefined."""
+        self._loops_after_end = 0
         self._has_stepped = False
         """In the current batch."""
         self._has_unsynced_batches = False
@@ -135,7 +141,7 @@ class Run(Shard):
         It syncs between two of them, and waits for all shards after the last one. After a crash,
         it loads and drops the items that the stored state has used.
         """
-        _data.interleave_if_shuffled(loader)
+        _data.arrange_for(loader)
         return _Loop(loader, lambda: self._batches(loader))
 
     def sync(self) -> None:
@@ -220,6 +226,7 @@ class Run(Shard):
         finally:
             if self._cursor is cursor:
                 self._cursor = None
+                self._pending_state = None
         self._sync(Kind.EPOCH)
         if len(self._scopes) == 1:
             self._keep_final(self._place(loop, cursor))
@@ -248,9 +255,7 @@ class Run(Shard):
                 batch = next(cursor)
             except StopIteration:
                 return
-            # Behind the last batch, a new process would find an empty loop.
-            if state is not None:
-                self._keep(state)
+            self._pending_state = state
             self.position = cursor.fetched - 1
             self._has_stepped = False
             self._has_unsynced_batches = True
@@ -260,11 +265,21 @@ class Run(Shard):
                     "two loops over run.batches overlap: write run.batches(zip(a, b)), "
                     "and use a plain loop for an evaluation"
                 )
+            self._keep_pending_state()
             if not self._declared.optimizers:
                 self._updates += 1
             has_synced = self._updates >= self._every and cursor.fetched != length
             if has_synced:
                 self._sync(Kind.STEPS)
+
+    def _keep_pending_state(self) -> None:
+        if self._pending_state is not None:
+            self._keep(self._pending_state)
+            self._pending_state = None
+
+    def _exchange(self, own: Message) -> List[Message]:
+        self._keep_pending_state()
+        return super()._exchange(own)
 
     def _watch(self, optimizers: List[Any]) -> None:
         for optimizer in optimizers:
@@ -286,11 +301,23 @@ class Run(Shard):
 
     def _begin_loop(self) -> Optional[_Path]:
         """Returns None if the loop is empty: the job or the stored state is behind it."""
+        if self._fingerprint is None:
+            self._fingerprint = []  # data that are made inside of a loop may change
+        if self._has_ended:
+            self._count_empty_loop()
         scope = self._scopes[-1]
         loop = (*scope.path, scope.loops)
         scope.loops += 1
         is_behind = self._target is not None and self._target["path"][: len(loop)] != loop
         return None if is_behind or self._has_ended else loop
+
+    def _count_empty_loop(self) -> None:
+        """A `while` around `batches` would never end."""
+        self._loops_after_end += 1
+        if self.shard > 0:
+            raise SystemExit(0)
+        if self._loops_after_end > EMPTY_LOOPS_MAX:
+            self._refuse("the job has ended, but the outer loop goes on: loop over run.epochs")
 
     def _place(self, path: _Path, cursor: Optional[Cursor] = None) -> Dict[str, Any]:
         return {

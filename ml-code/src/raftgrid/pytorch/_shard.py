@@ -83,7 +83,7 @@ class Shard:
         numbers, strings, tensors, arrays, lists and dicts."""
         return self._declared.values
 
-    def shard_of(self, data: Any) -> Any:
+    def shard_of(self, data: Any, consecutive: Optional[bool] = None) -> Any:
         """Returns this shard's part of the data. The shards together have each row once.
 
         Call it after any filtering or packing, and before the loader. The ranks of a trainer get
@@ -91,8 +91,9 @@ class Shard:
 
         Args:
             data: must be the same in every process. The first call reads some rows to check that.
-                A tensor or an array gives a slice, and a stream every S-th row. Another data set
-                gives consecutive rows, or every S-th one to a `DataLoader` with `shuffle=True`.
+            consecutive: True for one block of rows, and False for every S-th row. By default, a
+                `DataLoader` that reads in order gets a block, and one that shuffles doesn't. If
+                no loader is seen, only tensors, arrays and lists give a block. A stream never does.
 
         Raises:
             ScriptRefused: `data` is a loader or a dict.
@@ -101,7 +102,7 @@ class Shard:
             self._refuse("run.shard_of takes a data set: write DataLoader(run.shard_of(dataset))")
         if self._is_in_job and self._fingerprint is None:
             self._fingerprint = _data.fingerprint(data)
-        return _data.split(data, self.shard, self.num_shards)
+        return _data.split(data, self.shard, self.num_shards, consecutive)
 
     def record(self, **metrics: Any) -> None:
         """Adds numbers to the job's curves, which show their means for each round. It doesn't wait
@@ -176,8 +177,10 @@ class Shard:
         with_model: the script may have changed the model since the last sync.
         """
         assert self._rounds is not None
+        with self._refusals():
+            declared = self._declared.state_dict()
         values = {
-            "declared": self._declared.state_dict(),
+            "declared": declared,
             "weights": self._rounds.weights.state_dict(with_model),
             "generators": _generators.capture(self._declared.generators),
             "updates": self._updates,

@@ -26,11 +26,13 @@ class Uploads:
     """A gradient waits for a small state, and for the first one. Others are uploaded in the
     background, for a limited share of the time."""
 
-    def __init__(self, backend: Backend, shard: int, stored: Stored) -> None:
+    def __init__(self, backend: Backend, shard: int, stored: Stored, is_own: bool) -> None:
         self._backend = backend
         self._shard = shard
         self._stored = stored
         self._running: Optional[Future[Stored]] = None
+        self._has_own_state = is_own and bool(stored.artifact)
+        """False at the start of a job, and after a change of its script."""
         self._is_awaited = False
         self._next_upload_s = 0.0
 
@@ -38,7 +40,8 @@ class Uploads:
         """Starts the upload of a state if one is due."""
         if self._running is not None:
             return
-        self._is_awaited = len(state) <= limits.SMALL_STATE_BYTES_MAX or not self._stored.artifact
+        self._is_awaited = len(state) <= limits.SMALL_STATE_BYTES_MAX or not self._has_own_state
+        self._has_own_state = True
         is_common = round // _COMMON_ROUNDS > self._stored.round // _COMMON_ROUNDS
         if self._is_awaited or is_common or time.monotonic() >= self._next_upload_s:
             self._running = Future()

@@ -111,7 +111,11 @@ fn phase_of_resumed_training(job: &Job) -> Result<JobPhase, Fault> {
     }
     let lacks_outputs =
         job.phase != JobPhase::JOB_COMPLETED && outputs::declared(spec.get_task()).next().is_some();
-    if lacks_outputs && job.has_model && rounds == job.rounds_committed {
+    if job.pins_shards && job.stopped {
+        // Its scripts have ended within the limit.
+        return Ok(JobPhase::JOB_RUNNING);
+    }
+    if lacks_outputs && !job.pins_shards && job.has_model && rounds == job.rounds_committed {
         return Ok(JobPhase::JOB_STORING);
     }
     Err(precondition(format!(
