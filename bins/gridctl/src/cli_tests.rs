@@ -149,8 +149,8 @@ fn a_wrong_word_is_named_with_the_nearest_right_one() {
 
 #[test]
 fn a_wrong_value_is_named_with_its_flag() {
-    let line = failure("gridctl train a.py --name x --shards 6 --trainers 3");
-    assert!(line.contains("--rounds") && line.ends_with("try: gridctl train --help"), "{line}");
+    let line = failure("gridctl train --name x --shards 6 --trainers 3");
+    assert!(line.contains("SCRIPT") && line.ends_with("try: gridctl train --help"), "{line}");
     let line = failure("gridctl train a.py --name x --shards six --trainers 3 --rounds 1");
     assert!(line.contains("--shards") && line.contains("whole number"), "{line}");
     let line = failure("gridctl job ls --output yaml");

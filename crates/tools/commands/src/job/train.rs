@@ -42,7 +42,7 @@ pub struct Train {
     /// Trainers, which are processes on the nodes [default: one for each shard]
     #[structopt(long, value_name = "N")]
     pub trainers: Option<u32>,
-    /// Rounds of job.rounds(); a loop with raftgrid.Run pauses there [default: no limit]
+    /// Rounds of job.rounds(); a limit for raftgrid.Run [default: none]
     #[structopt(long, value_name = "N")]
     pub rounds: Option<u64>,
     /// Begin at a kept round of another job, with all its states

@@ -244,8 +244,8 @@ fn each_type_names_the_keys_that_it_lacks() {
             "either script or code",
         ),
         (
-            "type = \"train\"\ntrain.script = \"a\"\ntrain.shards = 3\n".to_owned(),
-            "missing field `trainers` in `train`",
+            "type = \"train\"\ntrain.script = \"a\"\n".to_owned(),
+            "missing field `shards` in `train`",
         ),
         ("type = \"matmul\"\nmatmul.seed = 3\n".to_owned(), "missing field `n` in `matmul`"),
         ("type = \"dag\"\n".to_owned(), "dag is missing"),
