@@ -298,6 +298,7 @@ fn campaign_the_state_stays_flat_over_a_million_rounds() {
         (training.bytes(tables()), training.bytes([Table::CurvePoint]))
     });
     println!("bytes of the state and of its curve: {sizes:?}");
-    assert!(sizes[2].0 < sizes[0].0 * 11 / 10 && sizes[2].1 < 1 << 20, "{sizes:?}");
+    // Numbers get more digits, and each 32 MiB of the archive have a row.
+    assert!(sizes[2].0 < sizes[0].0 * 12 / 10 && sizes[2].1 < 1 << 20, "{sizes:?}");
     assert_eq!(training.fault(&training.ledger()), None);
 }
