@@ -104,7 +104,7 @@ def test_a_refusal_is_not_retried(trainings):
 
 @pytest.mark.campaign
 def test_an_operation_without_a_deterministic_kernel_is_named_and_runs(trainings):
-    assert trainings.train("put", "--retries", 0, puts=True)["phase"] == "completed"
+    assert trainings.train("put", puts=True)["phase"] == "completed"
     audit = trainings.grid.json("job", "audit", "put")
     assert "put_, which has no deterministic kernel" in audit["reproducible_reason"]
 
