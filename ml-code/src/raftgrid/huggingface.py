@@ -63,6 +63,8 @@ class TrainerRun(Shard, TrainerCallback):
     def __init__(
         self, trainer: Any, every: int, averaging: Averaging, split: bool, named: Dict[str, Any]
     ) -> None:
+        if getattr(trainer.args, "sync_ref_model", False):  # TRL then changes it like an average
+            named = {"ref_model": trainer.ref_model, **named}
         super().__init__(every, averaging, {"model": trainer.model, **named})
         self.checkpoint: Optional[str] = None
         """Pass it to `train` as `resume_from_checkpoint`. It is None at the first start."""

@@ -50,6 +50,7 @@ class Shard:
         """The place of the stored state in the loop, until the script has reached it."""
         self._fingerprint: Optional[List[float]] = None
         self._metrics: Dict[str, List[Any]] = {}
+        self._has_warned_of_equal_batches = False
         info = self._trainer.backend.info
         self._is_in_job = not self._trainer.is_local and info.num_shards > 0
         self._folder = Path.cwd()
@@ -138,7 +139,8 @@ class Shard:
         messages = self._exchange(Message(kind, self._updates))
         self._updates = 0
         changes = [each.change for each in messages if each.change]
-        if self._rounds and self._rounds.round == 1 and len(set(changes)) < len(changes):
+        if len(set(changes)) < len(changes) and not self._has_warned_of_equal_batches:
+            self._has_warned_of_equal_batches = True
             _log.warning(
                 "raftgrid: several shards train on the same batches: "
                 "use run.shard_of(dataset), or add run.shard to the seed of the data"
@@ -146,7 +148,11 @@ class Shard:
 
     def _exchange(self, own: Message) -> List[Message]:
         """Returns the messages of all shards, or only `own` if there are no more rounds."""
-        if self._rounds is None or self._has_ended:
+        if self._rounds is None:
+            return [own]
+        if self._has_ended:
+            if own.updates:  # the rest of a batch that has called `sync`
+                self._rounds.load_model()
             return [own]
         metrics = self._take_metrics()
         with self._refusals():
@@ -239,6 +245,7 @@ class Shard:
             _generators.restore(values["generators"], self._declared.generators)
         self._metrics = {}
         self._target = None
+        _log.warning("raftgrid: shard %d continues in round %d", self.shard, self._rounds.round)
 
     def _keep_folder(self, name: str, folder: str) -> None:
         """Makes a folder of a framework a part of the state, also if it is no output of the job."""

@@ -131,7 +131,7 @@ class Weights:
                 for name, each in self._tensors().items()
                 if name not in known
             },
-            "gradients": {name: each.grad for name, each in parameters.items()},
+            "gradients": {name: _gradient(each) for name, each in parameters.items()},
             "requires_grad": {name: each.requires_grad for name, each in parameters.items()},
             "training": {name: each.training for name, each in self._module.named_modules()},
         }
@@ -153,6 +153,12 @@ class Weights:
 
     def _tensors(self) -> Dict[str, Any]:
         return {**self._parameters(), **torch_module.buffers(self._module, self._frozen)}
+
+
+def _gradient(parameter: torch.Tensor) -> Optional[torch.Tensor]:
+    """Those of FSDP2 are views of one buffer, which PyTorch can't save."""
+    gradient = parameter.grad
+    return gradient.clone() if torch_module.is_sharded(gradient) else gradient
 
 
 def _local(tensor: torch.Tensor) -> torch.Tensor:
