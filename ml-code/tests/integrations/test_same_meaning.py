@@ -111,3 +111,26 @@ def test_all_shards_stop_with_the_main_one_and_its_best_model_needs_no_output(jo
 def test_a_start_at_another_step_than_the_stored_one_is_refused(jobs, name):
     with pytest.raises(RaftgridError, match="begins at step 0.*run.checkpoint"):
         jobs.port(SCRIPTS[name], 1, [3], resumes=False)
+
+
+def test_only_the_main_shard_logs_and_each_validates_the_jobs_model(jobs):
+    main, other = jobs.port(lightning_script.script, 2).folders.values()
+    assert list(main.rglob("metrics.csv")) and not list(other.rglob("metrics.csv"))
+    assert (main / "evaluations.txt").read_text() == (other / "evaluations.txt").read_text()
+
+
+def test_completions_that_grpo_uses_for_several_steps_survive_a_kill(jobs):
+    class Generating(trainer_script.Trainer):
+        generated = None
+
+        def training_step(self, model, inputs, *args):
+            if self.generated is None or self.state.global_step % 4 == 0:
+                self.generated = mask([inputs])["x"][0]
+            return super().training_step(model, inputs | {"x": self.generated}, *args)
+
+    def script(ported):
+        trainer_script.Trainer = Generating  # only in this fork
+        trainer_script.TrainingArguments.steps_per_generation = 4
+        trainer_script.script(ported)
+
+    assert_same_files(jobs.original(script), jobs.port(script, 1, [2, 3]).folders[0])
