@@ -72,7 +72,7 @@ pub struct Train {
         possible_values = &[aggregators::REPLICAS, aggregators::WORKERS]
     )]
     pub aggregators: Option<String>,
-    /// Which machines train [default: mixed]
+    /// Which machines [default: mixed]
     #[structopt(
         long,
         value_name = "KIND",
