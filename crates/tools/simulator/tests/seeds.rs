@@ -49,16 +49,21 @@ const TASKS: u64 = 1_000;
 
 #[test]
 fn a_thousand_tasks_each_end_once_under_constant_faults() {
-    let seed = seeds(1).start;
-    let report = run(Options { seed, nodes: 3, tasks: TASKS, sink: None });
-    let replay = format!("raftgrid-sim --seed {seed} --nodes 3 --tasks {TASKS} --trace");
-    assert_eq!(report.violations, Vec::<String>::new(), "{replay}");
-    let counts = &report.counts;
-    assert!(counts["task"] >= TASKS, "{counts:?}");
-    for what in ["attempt", "crash", "gang placed", "task cancelled", "task failed", "worker-leave"]
-    {
-        assert!(counts.get(what).is_some_and(|count| *count > 0), "no {what}: {counts:?}");
+    let mut unseen =
+        vec!["attempt", "crash", "gang placed", "task cancelled", "task failed", "worker-leave"];
+    // One seed may lack a kind of event by chance.
+    for seed in (seeds(1).start..).take(5) {
+        let report = run(Options { seed, nodes: 3, tasks: TASKS, sink: None });
+        let replay = format!("raftgrid-sim --seed {seed} --nodes 3 --tasks {TASKS} --trace");
+        assert_eq!(report.violations, Vec::<String>::new(), "{replay}");
+        let counts = &report.counts;
+        assert!(counts["task"] >= TASKS, "{counts:?}");
+        unseen.retain(|what| counts.get(what).is_none_or(|count| *count == 0));
+        if unseen.is_empty() {
+            return;
+        }
     }
+    panic!("no seed had these events: {unseen:?}");
 }
 
 /// Number of seeds with train jobs.
