@@ -158,7 +158,7 @@ class Rounds(Shard, Callback):
         self._is_saving = False
         if self._path.is_file():
             with self._refusals():
-                _parts.check_is_trusted(self._path)
+                _parts.check_may_be_stored(self._path)
         return {
             "step": trainer.global_step,
             "epoch": trainer.current_epoch,

@@ -44,7 +44,10 @@ import torch, raftgrid
 model = torch.nn.Linear(2, 1)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
 seen = []
-for _ in raftgrid.Run(model, optimizer).batches(range(2)):
+run = raftgrid.Run(model, optimizer)
+if "RAFTGRID_SITES" not in os.environ:
+    run.state["text"] = TEXT
+for _ in run.batches(range(2)):
     model(torch.ones(2)).backward()
     optimizer.step()
     seen.append(os.environ["RECORD"] if "RAFTGRID_SITES" in os.environ else TEXT)

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 import tempfile
+import zipfile
 from typing import Any, Dict, List, Mapping
 
 import numpy as np
 import torch
 
+from .._common.redaction import TASK_SECRETS
 from .._trainer.snapshot import Snapshot
 from ..errors import ScriptRefused
 
@@ -46,16 +48,24 @@ def of_values(values: Any) -> Snapshot:
     with tempfile.TemporaryFile() as file, torch.serialization.safe_globals(_numpy_globals()):
         torch.save(values, file)
         file.seek(0)
-        check_is_trusted(file)
+        check_may_be_stored(file)
         return Snapshot.of_file(file)
 
 
-def check_is_trusted(file: Any) -> None:
-    """Raises ScriptRefused now, and not after the first crash, if `torch.load` won't read it."""
+def check_may_be_stored(file: Any) -> None:
+    """Raises ScriptRefused now, and not after the first crash, if `torch.load` won't read the
+    file. Also raises it for a secret of the task."""
     if unsafe := torch.serialization.get_unsafe_globals_in_checkpoint(file):
         raise ScriptRefused(
             f"the state has a {min(unsafe)}, which torch.load doesn't trust: "
             "use tensors, numbers, lists and dicts, or torch.serialization.add_safe_globals"
+        )
+    with zipfile.ZipFile(file) as archive:
+        pickles = [archive.read(name) for name in archive.namelist() if name.endswith(".pkl")]
+    if secret := TASK_SECRETS.find(b"".join(pickles)):
+        raise ScriptRefused(
+            f"the state contains the secret {secret}, and would be stored in the cluster: "
+            "keep it out of run.state and of the declared objects"
         )
 
 
