@@ -171,6 +171,8 @@ methods! {
         (JobCurvesRequest) -> JobCurvesResponse;
     JOB_LEDGER [Read]: Unary "/raftgrid.v1.JobService/Ledger"
         (JobLedgerRequest) -> JobLedgerResponse;
+    JOB_REPLAY [Read]: Unary "/raftgrid.v1.JobService/Replay"
+        (JobReplayRequest) -> JobReplayResponse;
     JOB_FAILURES [Read]: Unary "/raftgrid.v1.JobService/Failures"
         (JobFailuresRequest) -> JobFailuresResponse;
     AUDIT_JOB [Read]: Unary "/raftgrid.v1.JobService/Audit"

@@ -34,6 +34,7 @@ fn touch_all(caller: &Caller, task: &str, artifact_id: &str) -> Vec<(&'static st
         WATCH_JOB: message!(WatchJobRequest { job_id: "job" }),
         JOB_CURVES: message!(JobCurvesRequest { job_id: "job" }),
         JOB_LEDGER: message!(JobLedgerRequest { job_id: "job" }),
+        JOB_REPLAY: message!(JobReplayRequest { job_id: "job" }),
         JOB_FAILURES: message!(JobFailuresRequest { job_id: "job" }),
         AUDIT_JOB: message!(AuditJobRequest { job_id: "job" }),
         GET_MODEL: message!(ModelRequest { job_id: "job" }),

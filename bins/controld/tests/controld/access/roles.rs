@@ -36,7 +36,7 @@ const ALLOWED: &[(&str, &str, &str)] = &[
     ("MLWorkerService", "task admin", "SendGradients InitModel NextShards"),
     ("ArtifactService", READERS, "Get Stat List"),
     ("ArtifactService", WRITERS, "Put Delete Name"),
-    ("JobService", READERS, "Get List Watch Curves Failures Audit Ledger RecomputeRound"),
+    ("JobService", READERS, "Get List Watch Curves Failures Audit Ledger Replay RecomputeRound"),
     ("JobService", SUBMITTERS, "Submit Cancel Resume Stop Remove RetryElements"),
     ("ScheduleService", READERS, "Get List"),
     ("ScheduleService", SUBMITTERS, "Put Pause Delete Trigger"),

@@ -21,6 +21,7 @@ mod kv_range;
 mod nodes;
 mod open_round;
 mod queues;
+mod replay;
 mod schedules;
 mod secrets;
 mod tasks;
@@ -65,6 +66,7 @@ pub use nodes::{NodePage, get_node, list_nodes, node_row, node_rows};
 pub use open_round::open_round;
 pub use queues::{get_queue, list_queues};
 use raftgrid_proto::limits::PAGE_ROWS_MAX;
+pub use replay::job_replay;
 pub use schedules::{SchedulePage, list_schedules, schedule_row};
 pub use secrets::{list_secrets, secret_ciphertext};
 pub use tasks::{

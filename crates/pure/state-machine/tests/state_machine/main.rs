@@ -44,6 +44,7 @@ mod properties;
 mod quarantine;
 mod random_steps;
 mod removal;
+mod replays;
 mod requests;
 mod resumption;
 mod round_deadlines;

@@ -132,7 +132,7 @@ targets! {
     GetJobRequest, CancelJobRequest, ResumeJobRequest, RemoveJobRequest, WatchJobRequest,
     RetryElementsRequest,
     StopJobRequest, RecomputeRoundRequest, JobCurvesRequest, JobFailuresRequest, AuditJobRequest,
-    JobLedgerRequest
+    JobLedgerRequest, JobReplayRequest
         => |it| [Target::Job(it.job_id.clone())];
 
     PutScheduleRequest => |it| [named("schedule", &it.get_schedule().schedule_id)];

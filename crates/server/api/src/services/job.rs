@@ -23,6 +23,7 @@ pub(crate) fn register(router: Router) -> Router {
         .unary(&methods::RETRY_ELEMENTS, retry_elements)
         .unary(&methods::JOB_CURVES, curves)
         .unary(&methods::JOB_LEDGER, ledger)
+        .unary(&methods::JOB_REPLAY, replay)
         .unary(&methods::JOB_FAILURES, failures)
         .unary(&methods::RESUME_JOB, resume)
         .unary(&methods::STOP_JOB, stop)
@@ -230,6 +231,18 @@ async fn ledger(
     let round = request.from_round;
     let found = core.data_pool.run(move || views::job_ledger(&*rows, &job_id, round)).await??;
     found.ok_or_else(|| not_found("round", &format!("{round} of job {}", request.job_id)))
+}
+
+async fn replay(
+    core: Arc<Core>,
+    _: Context,
+    request: JobReplayRequest,
+) -> Answer<JobReplayResponse> {
+    validate::name("job_id", &request.job_id)?;
+    let rows = read(&core, Consistency::LINEARIZABLE).await?.rows;
+    let job_id = request.job_id.clone();
+    let found = core.data_pool.run(move || views::job_replay(&*rows, &request)).await??;
+    found.ok_or_else(|| not_found("job", &job_id))
 }
 
 async fn audit(core: Arc<Core>, _: Context, request: AuditJobRequest) -> Answer<AuditJobResponse> {
