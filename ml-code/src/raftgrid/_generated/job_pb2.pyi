@@ -775,6 +775,30 @@ class EpochRows(_message.Message):
     used: int
     def __init__(self, first: _Optional[int] = ..., last: _Optional[int] = ..., used: _Optional[int] = ...) -> None: ...
 
+class JobReplayRequest(_message.Message):
+    __slots__ = ("job_id", "round", "shard")
+    JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    ROUND_FIELD_NUMBER: _ClassVar[int]
+    SHARD_FIELD_NUMBER: _ClassVar[int]
+    job_id: str
+    round: int
+    shard: int
+    def __init__(self, job_id: _Optional[str] = ..., round: _Optional[int] = ..., shard: _Optional[int] = ...) -> None: ...
+
+class JobReplayResponse(_message.Message):
+    __slots__ = ("steps", "shard_state_artifact", "platform_fingerprint", "sketch", "nearest_rounds")
+    STEPS_FIELD_NUMBER: _ClassVar[int]
+    SHARD_STATE_ARTIFACT_FIELD_NUMBER: _ClassVar[int]
+    PLATFORM_FINGERPRINT_FIELD_NUMBER: _ClassVar[int]
+    SKETCH_FIELD_NUMBER: _ClassVar[int]
+    NEAREST_ROUNDS_FIELD_NUMBER: _ClassVar[int]
+    steps: _containers.RepeatedCompositeFieldContainer[_ml_pb2.ShardStep]
+    shard_state_artifact: str
+    platform_fingerprint: bytes
+    sketch: bytes
+    nearest_rounds: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, steps: _Optional[_Iterable[_Union[_ml_pb2.ShardStep, _Mapping]]] = ..., shard_state_artifact: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ..., sketch: _Optional[bytes] = ..., nearest_rounds: _Optional[_Iterable[int]] = ...) -> None: ...
+
 class RecomputeRoundRequest(_message.Message):
     __slots__ = ("job_id", "round")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
