@@ -100,7 +100,7 @@ class TrainerRun(Shard, TrainerCallback):
             host.train_dataset = self._split(host.train_dataset)
         host.args.output_dir = self._own_folder(host.args.output_dir)
         self._keep_folder("output_dir", host.args.output_dir)
-        if self.shard > 0:
+        if not self._may_publish():
             host.args.push_to_hub = False
             for tracker in get_reporting_integration_callbacks(host.args.report_to):
                 host.remove_callback(tracker)

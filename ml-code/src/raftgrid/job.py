@@ -19,6 +19,7 @@ from ._trainer.assignments import assignments
 from ._trainer.backend import Backend, JobInfo, Outcome, PushResult
 from ._trainer.folder_backend import FolderBackend
 from ._trainer.local_backend import LocalBackend
+from ._trainer.replay_backend import ReplayBackend
 from ._trainer.reports import result_json
 from ._trainer.trainer import Trainer
 from ._trainer.workerd_backend import WorkerdBackend, parse_config
@@ -377,6 +378,8 @@ def connect(
         if backend.info.num_shards:
             _print_limits_of_trainer()
         return backend
+    if folder := os.environ.get("RAFTGRID_REPLAY", ""):
+        return ReplayBackend(Path(folder))
     if folder := os.environ.get("RAFTGRID_JOB_FOLDER", ""):
         return FolderBackend(Path(folder), _setting("RAFTGRID_JOB_SHARD", None, 0, minimum=0))
     info = JobInfo(

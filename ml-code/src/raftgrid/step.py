@@ -13,6 +13,7 @@ from ._tensors import gradient_encoding, nested_values, pytree, tensor_file, tor
 from ._tensors.tensor_file import Params
 from ._trainer.assignment import Assignment, PushOptions
 from ._trainer.backend import PushResult
+from ._trainer.replay_viewer import VIEWER
 from .errors import TensorFileError
 from .seeds import shard_seed
 
@@ -126,7 +127,9 @@ class Step:
         Raises:
             ValueError: `total` is below 1 or has changed, or `count` is negative.
         """
-        return self._assignment.rows.take(total, count, shuffle)
+        rows = self._assignment.rows.take(total, count, shuffle)
+        VIEWER.on_rows(rows)
+        return rows
 
     def peek_rows(self, total: int, count: int, *, shuffle: bool = True) -> Iterator[np.ndarray]:
         """Yields the results (int64[count]) of the next calls of `rows`, without end, for a loader

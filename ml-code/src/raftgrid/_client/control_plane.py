@@ -132,6 +132,21 @@ class _StubWithToken:
         return functools.partial(getattr(self._stub, method), metadata=self._metadata)
 
 
+class _ReadOnlyStub:
+    """Keeps a script under `gridctl job replay` from writing with its user's identity."""
+
+    def __init__(self, stub: Any) -> None:
+        self._stub = stub
+
+    def __getattr__(self, method: str) -> Any:
+        if method not in ("Get", "List", "Members", "Stat", "State", "Watch"):
+            raise RaftgridError(
+                f"a replay only reads from the cluster, and the script calls {method}: "
+                "leave that out if RAFTGRID_REPLAY is set"
+            )
+        return getattr(self._stub, method)
+
+
 class Client:
     """Calls the replicas of a cluster. It is safe to use from several threads, and sends their
     concurrent puts and gets in batches.
@@ -186,7 +201,8 @@ class Client:
             key = (service, endpoint)
             if key not in self._stubs:
                 self._stubs[key] = service.stub(self._channels[endpoint])
-            return self._stubs[key] if token is None else _StubWithToken(self._stubs[key], token)
+            stub = self._stubs[key] if token is None else _StubWithToken(self._stubs[key], token)
+        return _ReadOnlyStub(stub) if os.environ.get("RAFTGRID_REPLAY") else stub
 
     def call_once(self, service: Service, method: str, request: Any, timeout_s: float) -> Any:
         """Calls the preferred replica once. If it fails, the next call prefers another one. Raises

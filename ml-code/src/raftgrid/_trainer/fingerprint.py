@@ -12,10 +12,15 @@ from typing import Any, Dict
 
 import numpy as np
 
-_THREADS = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS")
+THREAD_VARIABLES = (
+    "OMP_NUM_THREADS",
+    "OPENBLAS_NUM_THREADS",
+    "MKL_NUM_THREADS",
+    "NUMEXPR_NUM_THREADS",
+)
 _OF_PROCESSOR = ("blas", "simd", "threads", "vendor")
 """Keys that don't count if a GPU computes the gradients."""
-_SWITCHES = (
+SWITCHES = (
     "OPENBLAS_CORETYPE",
     "MKL_CBWR",
     "PYTHONHASHSEED",
@@ -36,9 +41,9 @@ def platform_fingerprint() -> bytes:
         "numpy": np.__version__,
         "python": ".".join(platform.python_version_tuple()[:2]),
         "simd": sorted(config.get("SIMD Extensions", {}).get("found", [])),
-        "switches": {name: os.environ[name] for name in _SWITCHES if name in os.environ},
-        "threads": {name: os.environ[name] for name in _THREADS if name in os.environ}
-        or {"cores": _cores()},
+        "switches": {name: os.environ[name] for name in SWITCHES if name in os.environ},
+        "threads": {name: os.environ[name] for name in THREAD_VARIABLES if name in os.environ}
+        or {"cores": usable_cores()},
         # MKL chooses other kernels for processors of other makers.
         "vendor": _first_match("/proc/cpuinfo", r"vendor_id\s*: (\S+)"),
     }
@@ -62,7 +67,7 @@ def _gpu(torch: Any) -> Dict[str, str]:
     }
 
 
-def _cores() -> int:
+def usable_cores() -> int:
     return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 

@@ -36,6 +36,8 @@ def lines(
     shows_notes: bool = True,
 ) -> Iterator[str]:
     """Yields the lines that a command prints as JSON. Raises Refused or Unavailable if it fails."""
+    if os.environ.get("RAFTGRID_REPLAY"):
+        raise Refused("a replay only reads from the cluster, so its script can't run gridctl")
     with contextlib.ExitStack() as stack:
         # These files have no names, and only this user can open them.
         given, errors, access_file = (

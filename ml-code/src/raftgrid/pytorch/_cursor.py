@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Dict, Iterator, Mapping, Optional
 
+from .._trainer.replay_viewer import VIEWER
 from ..errors import ScriptRefused
 from . import _generators
 
@@ -35,6 +36,11 @@ class Cursor:
         return self
 
     def __next__(self) -> Any:
+        batch = self._fetch()
+        VIEWER.on_batch(batch, position=self.fetched - 1)
+        return batch
+
+    def _fetch(self) -> Any:
         if self.fetched in self._marks:
             _generators.restore(self._marks[self.fetched], self._generators)
         else:
@@ -61,7 +67,7 @@ class Cursor:
         self._marks = dict(marks)
         try:
             while self.fetched < position:
-                next(self)
+                self._fetch()
         except StopIteration:
             raise ScriptRefused(
                 f"the stored state is at batch {position}, but the loader ends after "

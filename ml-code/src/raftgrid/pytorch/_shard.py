@@ -12,6 +12,8 @@ from typing import Any, Dict, Iterator, List, Mapping, NoReturn, Optional
 
 import torch
 
+from .._trainer.replay_backend import ReplayBackend
+from .._trainer.replay_viewer import VIEWER
 from .._trainer.reports import metrics_json
 from .._trainer.trainer import Trainer
 from ..errors import ScriptRefused, TensorFileError
@@ -108,6 +110,7 @@ class Shard:
     def record(self, **metrics: Any) -> None:
         """Adds numbers to the job's curves, which show their means for each round. It doesn't wait
         for the device of a tensor."""
+        VIEWER.on_metrics(metrics)
         for name, value in metrics.items() if self._is_in_job else ():
             plain = value.detach().clone() if isinstance(value, torch.Tensor) else value
             self._metrics.setdefault(name, []).append(plain)
@@ -257,9 +260,13 @@ class Shard:
         """Returns where this shard writes checkpoints. Only the main shard writes outside of its
         task's folder, because all shards may see the same storage there."""
         is_local = "://" not in folder and Path(folder).resolve().is_relative_to(self._folder)
-        if self.shard == 0 or is_local:
+        if self._may_publish() or is_local:
             return folder
         return str(self._folder / f"shard-{self.shard}" / Path(folder).name)
+
+    def _may_publish(self) -> bool:
+        """`gridctl job replay` must not replace what the main shard has saved or uploaded."""
+        return self.shard == 0 and not isinstance(self._trainer.backend, ReplayBackend)
 
     def _own_outputs(self) -> Dict[str, Output]:
         return self._outputs if self._trainer.island.rank == 0 else {}

@@ -7,6 +7,7 @@ pub mod list;
 pub(crate) mod logs;
 pub(crate) mod name_conflict;
 pub mod plot;
+pub mod replay;
 pub mod rerun;
 pub mod results;
 pub mod resume;
@@ -15,6 +16,7 @@ pub mod round_rules;
 mod round_times;
 pub(crate) mod rounds;
 pub mod schedule;
+pub mod spikes;
 pub mod submit;
 pub mod train;
 pub(crate) mod upload;
@@ -79,6 +81,10 @@ pub enum Job {
     Plot(plot::Plot),
     /// Check that the model contains every acknowledged gradient exactly once
     Audit(audit::Audit),
+    /// List the steps at which the loss rose most
+    Spikes(spikes::Spikes),
+    /// Run one step of a training on this machine, and compare it with the ledger
+    Replay(replay::Replay),
 }
 
 // Flattened into commands; see `Global`.
@@ -105,6 +111,8 @@ impl Job {
             Self::Results(args) => Some(&args.name),
             Self::Plot(args) => Some(&args.name),
             Self::Audit(args) => Some(&args.name),
+            Self::Spikes(args) => Some(&args.name),
+            Self::Replay(args) => Some(&args.name),
             Self::Submit(_) | Self::Ls(_) | Self::Rm { .. } => None,
         }
     }
@@ -156,6 +164,8 @@ pub fn run(context: &Context, command: Job) -> Result<()> {
         Job::Cancel(Name { name }) => changed(&context.client()?.cancel_job(&name)?),
         Job::Rm { names } => remove(context, names),
         Job::Plot(args) => plot::run(context, &args),
+        Job::Spikes(args) => spikes::run(context, &args),
+        Job::Replay(args) => replay::run(context, &args),
         Job::Audit(args) => audit::run(context, &context.client()?, &args),
     }
 }
