@@ -101,6 +101,8 @@ methods! {
         (AppendLogRequest) -> AppendLogResponse;
     PIN [Work, audited]: Unary "/raftgrid.v1.NodeService/Pin"
         (PinRequest) -> PinResponse;
+    UPDATE_CHECKPOINTS [Work, audited]: Unary "/raftgrid.v1.NodeService/UpdateCheckpoints"
+        (UpdateCheckpointsRequest) -> UpdateCheckpointsResponse;
     GET_SECRETS [Work, audited]: Unary "/raftgrid.v1.NodeService/GetSecrets"
         (GetSecretsRequest) -> GetSecretsResponse;
     LIST_NODES [Read]: Unary "/raftgrid.v1.NodeService/ListNodes"

@@ -134,3 +134,6 @@ pub const PIN_BYTES_MAX: usize = 32 << 10;
 
 /// How long a task that was stopped may take to store its outputs, in milliseconds.
 pub const STORING_MS_MAX: u64 = 30 * 60 * 1_000;
+
+/// Different chunks in one snapshot of a checkpoint folder. Each file has at least one.
+pub const SNAPSHOT_CHUNKS_MAX: usize = 16_384;

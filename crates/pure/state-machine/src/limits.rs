@@ -350,3 +350,14 @@ pub(crate) const BARRED_AGAIN_MS: u64 = 24 * 60 * 60 * 1_000;
 pub(crate) const DEMAND_TASKS_MAX: usize = 10_000;
 /// Shapes that they tell apart.
 pub(crate) const DEMAND_SHAPES_MAX: usize = 64;
+
+/// Snapshots that a checkpoint folder keeps.
+pub const SNAPSHOTS_KEPT: u32 = 3;
+/// Chunks that one command looks at: those of the kept snapshots, of one that goes, and of a lost
+/// upload.
+pub const CHUNKS_SWEPT_MAX: usize =
+    (SNAPSHOTS_KEPT as usize + 2) * raftgrid_proto::limits::SNAPSHOT_CHUNKS_MAX;
+/// Attempts that may fail with the newest snapshot, before the previous one is tried once.
+pub const NEWEST_SNAPSHOT_TRIES: u32 = 2;
+/// Notes about one checkpoint folder.
+pub const CHECKPOINT_NOTES_MAX: usize = 8;

@@ -2,10 +2,10 @@
 
 use protobuf::Message;
 use raftgrid_proto::v1::{
-    ArchiveRow, ArrayChunkRow, ArtifactRow, AssignmentRow, ContributionRow, GroupInfo, GroupRow,
-    JobRow, KeptRoundRow, KvLeaseRow, KvRow, KvStateRow, MemberRow, MetaRow, NameRow, NodeRow,
-    QueueRow, RequestRow, RoundRow, ScheduleRow, SecretRow, ShardAssignment, TaskRow, TaskStatus,
-    TokenRow, UsageRow,
+    ArchiveRow, ArrayChunkRow, ArtifactRow, AssignmentRow, CheckpointsRow, ContributionRow,
+    GroupInfo, GroupRow, JobRow, KeptRoundRow, KvLeaseRow, KvRow, KvStateRow, MemberRow, MetaRow,
+    NameRow, NodeRow, QueueRow, RequestRow, RoundRow, ScheduleRow, SecretRow, ShardAssignment,
+    TaskRow, TaskStatus, TokenRow, UsageRow,
 };
 
 use crate::keys;
@@ -46,6 +46,36 @@ pub(crate) fn each<M: Message>(
         }
     })?;
     failed.map_or(Ok(()), Err)
+}
+
+pub(crate) fn checkpoints(
+    rows: &dyn Rows,
+    owner: &str,
+) -> Result<Option<CheckpointsRow>, RowsError> {
+    row(rows, Table::Checkpoints, owner.as_bytes())
+}
+
+/// Returns the row of the task's checkpoint folder, if it has one.
+pub(crate) fn checkpoints_of_task(
+    rows: &dyn Rows,
+    task: &TaskRow,
+) -> Result<Option<CheckpointsRow>, RowsError> {
+    if !task.get_task().get_spec().has_checkpoints() {
+        return Ok(None);
+    }
+    checkpoints(rows, raftgrid_proto::checkpoints::owner(task.get_task(), task.has_gang()))
+}
+
+/// Returns the row of the checkpoint folder of a gang, or of a job with one task.
+pub(crate) fn checkpoints_of_job(
+    rows: &dyn Rows,
+    job: &JobRow,
+) -> Result<Option<CheckpointsRow>, RowsError> {
+    let job = job.get_job();
+    if job.task_ids.is_empty() || !job.get_spec().get_task().has_checkpoints() {
+        return Ok(None);
+    }
+    checkpoints(rows, &job.job_id)
 }
 
 /// Clock and counters. A new state has cluster version 1 and counts from 1.

@@ -111,10 +111,12 @@ pub enum Table {
     Archive = 47,
     /// (job sequence, round): `LedgerRound`, until an artifact has it.
     ArchivedRound = 48,
+    /// By the id of a task or a gang: `CheckpointsRow`.
+    Checkpoints = 49,
 }
 
 /// All tables, by number.
-pub const TABLES: [Table; 47] = [
+pub const TABLES: [Table; 48] = [
     Table::Meta,
     Table::Task,
     Table::TaskById,
@@ -162,6 +164,7 @@ pub const TABLES: [Table; 47] = [
     Table::Failure,
     Table::Archive,
     Table::ArchivedRound,
+    Table::Checkpoints,
 ];
 
 impl From<Table> for u8 {

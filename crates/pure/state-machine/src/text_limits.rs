@@ -165,7 +165,23 @@ pub(crate) fn check_spec(field: &str, spec: &TaskSpec) -> Result<(), Fault> {
     }
     spec.secrets.iter().try_for_each(|name| check_variable(&format!("{field}.secrets"), name))?;
     check_image(field, spec)?;
+    check_checkpoints(field, spec)?;
     check_outputs(field, spec)
+}
+
+/// A restore deletes what the snapshot doesn't have. So the folder can't be the working folder, or
+/// one above it.
+fn check_checkpoints(field: &str, spec: &TaskSpec) -> Result<(), Fault> {
+    let Some(checkpoints) = spec.checkpoints.as_ref() else { return Ok(()) };
+    let path = &checkpoints.path;
+    if outputs::name_of(path).is_empty() || path.split('/').any(|part| part == "..") {
+        let why = format!("`{path}` must name a file or folder, such as `out`, without `..`");
+        return Err(invalid(&format!("{field}.checkpoints.path"), why));
+    }
+    if checkpoints.resume_args.iter().chain([path]).any(|text| text.contains('\0')) {
+        return Err(invalid(&format!("{field}.checkpoints"), "must have no zero byte"));
+    }
+    Ok(())
 }
 
 fn check_image(field: &str, spec: &TaskSpec) -> Result<(), Fault> {

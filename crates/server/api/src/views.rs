@@ -5,8 +5,8 @@ use raftgrid_state_machine::Rows;
 use raftgrid_state_machine::views::{self, EncodedTask, ListError, Order, TaskFilter};
 pub(crate) use raftgrid_state_machine::views::{
     artifact_usage, artifact_versions, audit, element_counts, encoded_task, explain_task, get_node,
-    job_curves, job_failures, job_ledger, job_replay, job_row, open_round, schedule_row,
-    shown_tasks, task_row, waiting_task,
+    job_checkpoints, job_curves, job_failures, job_ledger, job_replay, job_row, open_round,
+    schedule_row, shown_tasks, task_checkpoints, task_row, waiting_task,
 };
 
 use crate::failure::{Answer, Failure, invalid};

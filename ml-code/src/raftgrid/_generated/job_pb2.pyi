@@ -324,20 +324,22 @@ class GetJobRequest(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., consistency: _Optional[_Union[_types_pb2.Consistency, str]] = ...) -> None: ...
 
 class GetJobResponse(_message.Message):
-    __slots__ = ("job", "found", "tasks", "read_position", "age_ms", "round")
+    __slots__ = ("job", "found", "tasks", "read_position", "age_ms", "round", "checkpoints")
     JOB_FIELD_NUMBER: _ClassVar[int]
     FOUND_FIELD_NUMBER: _ClassVar[int]
     TASKS_FIELD_NUMBER: _ClassVar[int]
     READ_POSITION_FIELD_NUMBER: _ClassVar[int]
     AGE_MS_FIELD_NUMBER: _ClassVar[int]
     ROUND_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINTS_FIELD_NUMBER: _ClassVar[int]
     job: Job
     found: bool
     tasks: _containers.RepeatedCompositeFieldContainer[_types_pb2.Task]
     read_position: int
     age_ms: int
     round: OpenRound
-    def __init__(self, job: _Optional[_Union[Job, _Mapping]] = ..., found: bool = ..., tasks: _Optional[_Iterable[_Union[_types_pb2.Task, _Mapping]]] = ..., read_position: _Optional[int] = ..., age_ms: _Optional[int] = ..., round: _Optional[_Union[OpenRound, _Mapping]] = ...) -> None: ...
+    checkpoints: _types_pb2.CheckpointStatus
+    def __init__(self, job: _Optional[_Union[Job, _Mapping]] = ..., found: bool = ..., tasks: _Optional[_Iterable[_Union[_types_pb2.Task, _Mapping]]] = ..., read_position: _Optional[int] = ..., age_ms: _Optional[int] = ..., round: _Optional[_Union[OpenRound, _Mapping]] = ..., checkpoints: _Optional[_Union[_types_pb2.CheckpointStatus, _Mapping]] = ...) -> None: ...
 
 class OpenRound(_message.Message):
     __slots__ = ("round", "since_ms", "first_model", "accepted", "quorum", "missing")

@@ -55,16 +55,18 @@ class GetTaskRequest(_message.Message):
     def __init__(self, task_id: _Optional[str] = ..., consistency: _Optional[_Union[_types_pb2.Consistency, str]] = ...) -> None: ...
 
 class GetTaskResponse(_message.Message):
-    __slots__ = ("task", "found", "read_position", "age_ms")
+    __slots__ = ("task", "found", "read_position", "age_ms", "checkpoints")
     TASK_FIELD_NUMBER: _ClassVar[int]
     FOUND_FIELD_NUMBER: _ClassVar[int]
     READ_POSITION_FIELD_NUMBER: _ClassVar[int]
     AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINTS_FIELD_NUMBER: _ClassVar[int]
     task: _types_pb2.Task
     found: bool
     read_position: int
     age_ms: int
-    def __init__(self, task: _Optional[_Union[_types_pb2.Task, _Mapping]] = ..., found: bool = ..., read_position: _Optional[int] = ..., age_ms: _Optional[int] = ...) -> None: ...
+    checkpoints: _types_pb2.CheckpointStatus
+    def __init__(self, task: _Optional[_Union[_types_pb2.Task, _Mapping]] = ..., found: bool = ..., read_position: _Optional[int] = ..., age_ms: _Optional[int] = ..., checkpoints: _Optional[_Union[_types_pb2.CheckpointStatus, _Mapping]] = ...) -> None: ...
 
 class ListTasksRequest(_message.Message):
     __slots__ = ("status_filter", "limit", "page_token", "consistency", "job_id", "queue", "newest_first")
@@ -451,6 +453,26 @@ class PinResponse(_message.Message):
     VALUE_FIELD_NUMBER: _ClassVar[int]
     value: str
     def __init__(self, value: _Optional[str] = ...) -> None: ...
+
+class UpdateCheckpointsRequest(_message.Message):
+    __slots__ = ("task_id", "lease_epoch", "update")
+    TASK_ID_FIELD_NUMBER: _ClassVar[int]
+    LEASE_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    UPDATE_FIELD_NUMBER: _ClassVar[int]
+    task_id: str
+    lease_epoch: int
+    update: _types_pb2.CheckpointUpdate
+    def __init__(self, task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., update: _Optional[_Union[_types_pb2.CheckpointUpdate, _Mapping]] = ...) -> None: ...
+
+class UpdateCheckpointsResponse(_message.Message):
+    __slots__ = ("status", "manifest_artifact", "version")
+    STATUS_FIELD_NUMBER: _ClassVar[int]
+    MANIFEST_ARTIFACT_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    status: _types_pb2.CheckpointStatus
+    manifest_artifact: int
+    version: int
+    def __init__(self, status: _Optional[_Union[_types_pb2.CheckpointStatus, _Mapping]] = ..., manifest_artifact: _Optional[int] = ..., version: _Optional[int] = ...) -> None: ...
 
 class GetSecretsRequest(_message.Message):
     __slots__ = ("task_id", "lease_epoch")

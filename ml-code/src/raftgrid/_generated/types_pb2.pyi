@@ -208,7 +208,7 @@ class Dependency(_message.Message):
     def __init__(self, task_id: _Optional[str] = ..., condition: _Optional[_Union[Condition, str]] = ...) -> None: ...
 
 class TaskSpec(_message.Message):
-    __slots__ = ("resources", "max_retries", "retries_given", "start_timeout_ms", "run_timeout_ms", "deadline_unix_ms", "queue_ttl_ms", "constraints", "priority", "env", "bundle_artifact", "on_disconnect", "preferred_nodes", "queue", "preferences", "spread_over", "preemptible", "labels", "depends_on", "limits", "requirements", "requirements_file", "legacy_agents", "outputs", "optional_outputs", "image", "secrets", "auxiliary")
+    __slots__ = ("resources", "max_retries", "retries_given", "start_timeout_ms", "run_timeout_ms", "deadline_unix_ms", "queue_ttl_ms", "constraints", "priority", "env", "bundle_artifact", "on_disconnect", "preferred_nodes", "queue", "preferences", "spread_over", "preemptible", "labels", "depends_on", "limits", "requirements", "requirements_file", "legacy_agents", "outputs", "optional_outputs", "image", "secrets", "auxiliary", "checkpoints")
     RESOURCES_FIELD_NUMBER: _ClassVar[int]
     MAX_RETRIES_FIELD_NUMBER: _ClassVar[int]
     RETRIES_GIVEN_FIELD_NUMBER: _ClassVar[int]
@@ -237,6 +237,7 @@ class TaskSpec(_message.Message):
     IMAGE_FIELD_NUMBER: _ClassVar[int]
     SECRETS_FIELD_NUMBER: _ClassVar[int]
     AUXILIARY_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINTS_FIELD_NUMBER: _ClassVar[int]
     resources: Resources
     max_retries: int
     retries_given: bool
@@ -265,7 +266,70 @@ class TaskSpec(_message.Message):
     image: str
     secrets: _containers.RepeatedScalarFieldContainer[str]
     auxiliary: bool
-    def __init__(self, resources: _Optional[_Union[Resources, _Mapping]] = ..., max_retries: _Optional[int] = ..., retries_given: bool = ..., start_timeout_ms: _Optional[int] = ..., run_timeout_ms: _Optional[int] = ..., deadline_unix_ms: _Optional[int] = ..., queue_ttl_ms: _Optional[int] = ..., constraints: _Optional[_Iterable[_Union[Constraint, _Mapping]]] = ..., priority: _Optional[int] = ..., env: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., bundle_artifact: _Optional[str] = ..., on_disconnect: _Optional[str] = ..., preferred_nodes: _Optional[_Iterable[str]] = ..., queue: _Optional[str] = ..., preferences: _Optional[_Iterable[_Union[Preference, _Mapping]]] = ..., spread_over: _Optional[str] = ..., preemptible: bool = ..., labels: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., depends_on: _Optional[_Iterable[_Union[Dependency, _Mapping]]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., requirements: _Optional[str] = ..., requirements_file: _Optional[str] = ..., legacy_agents: bool = ..., outputs: _Optional[_Iterable[str]] = ..., optional_outputs: _Optional[_Iterable[str]] = ..., image: _Optional[str] = ..., secrets: _Optional[_Iterable[str]] = ..., auxiliary: bool = ...) -> None: ...
+    checkpoints: CheckpointSpec
+    def __init__(self, resources: _Optional[_Union[Resources, _Mapping]] = ..., max_retries: _Optional[int] = ..., retries_given: bool = ..., start_timeout_ms: _Optional[int] = ..., run_timeout_ms: _Optional[int] = ..., deadline_unix_ms: _Optional[int] = ..., queue_ttl_ms: _Optional[int] = ..., constraints: _Optional[_Iterable[_Union[Constraint, _Mapping]]] = ..., priority: _Optional[int] = ..., env: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., bundle_artifact: _Optional[str] = ..., on_disconnect: _Optional[str] = ..., preferred_nodes: _Optional[_Iterable[str]] = ..., queue: _Optional[str] = ..., preferences: _Optional[_Iterable[_Union[Preference, _Mapping]]] = ..., spread_over: _Optional[str] = ..., preemptible: bool = ..., labels: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., depends_on: _Optional[_Iterable[_Union[Dependency, _Mapping]]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., requirements: _Optional[str] = ..., requirements_file: _Optional[str] = ..., legacy_agents: bool = ..., outputs: _Optional[_Iterable[str]] = ..., optional_outputs: _Optional[_Iterable[str]] = ..., image: _Optional[str] = ..., secrets: _Optional[_Iterable[str]] = ..., auxiliary: bool = ..., checkpoints: _Optional[_Union[CheckpointSpec, _Mapping]] = ...) -> None: ...
+
+class CheckpointSpec(_message.Message):
+    __slots__ = ("path", "resume_args", "marker", "pattern", "quiet_ms", "resizable")
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    RESUME_ARGS_FIELD_NUMBER: _ClassVar[int]
+    MARKER_FIELD_NUMBER: _ClassVar[int]
+    PATTERN_FIELD_NUMBER: _ClassVar[int]
+    QUIET_MS_FIELD_NUMBER: _ClassVar[int]
+    RESIZABLE_FIELD_NUMBER: _ClassVar[int]
+    path: str
+    resume_args: _containers.RepeatedScalarFieldContainer[str]
+    marker: str
+    pattern: str
+    quiet_ms: int
+    resizable: bool
+    def __init__(self, path: _Optional[str] = ..., resume_args: _Optional[_Iterable[str]] = ..., marker: _Optional[str] = ..., pattern: _Optional[str] = ..., quiet_ms: _Optional[int] = ..., resizable: bool = ...) -> None: ...
+
+class CheckpointStatus(_message.Message):
+    __slots__ = ("owner", "created_ms", "version", "stored_ms", "newest", "failures", "warning", "notes")
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    CREATED_MS_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    STORED_MS_FIELD_NUMBER: _ClassVar[int]
+    NEWEST_FIELD_NUMBER: _ClassVar[int]
+    FAILURES_FIELD_NUMBER: _ClassVar[int]
+    WARNING_FIELD_NUMBER: _ClassVar[int]
+    NOTES_FIELD_NUMBER: _ClassVar[int]
+    owner: str
+    created_ms: int
+    version: int
+    stored_ms: int
+    newest: str
+    failures: int
+    warning: str
+    notes: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, owner: _Optional[str] = ..., created_ms: _Optional[int] = ..., version: _Optional[int] = ..., stored_ms: _Optional[int] = ..., newest: _Optional[str] = ..., failures: _Optional[int] = ..., warning: _Optional[str] = ..., notes: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class CheckpointUpdate(_message.Message):
+    __slots__ = ("begin", "commit", "warning", "note", "refusal")
+    BEGIN_FIELD_NUMBER: _ClassVar[int]
+    COMMIT_FIELD_NUMBER: _ClassVar[int]
+    WARNING_FIELD_NUMBER: _ClassVar[int]
+    NOTE_FIELD_NUMBER: _ClassVar[int]
+    REFUSAL_FIELD_NUMBER: _ClassVar[int]
+    begin: bool
+    commit: SnapshotCommit
+    warning: str
+    note: str
+    refusal: str
+    def __init__(self, begin: bool = ..., commit: _Optional[_Union[SnapshotCommit, _Mapping]] = ..., warning: _Optional[str] = ..., note: _Optional[str] = ..., refusal: _Optional[str] = ...) -> None: ...
+
+class SnapshotCommit(_message.Message):
+    __slots__ = ("manifest_artifact", "chunk_artifacts", "newest", "has_new_checkpoint")
+    MANIFEST_ARTIFACT_FIELD_NUMBER: _ClassVar[int]
+    CHUNK_ARTIFACTS_FIELD_NUMBER: _ClassVar[int]
+    NEWEST_FIELD_NUMBER: _ClassVar[int]
+    HAS_NEW_CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
+    manifest_artifact: int
+    chunk_artifacts: _containers.RepeatedScalarFieldContainer[int]
+    newest: str
+    has_new_checkpoint: bool
+    def __init__(self, manifest_artifact: _Optional[int] = ..., chunk_artifacts: _Optional[_Iterable[int]] = ..., newest: _Optional[str] = ..., has_new_checkpoint: bool = ...) -> None: ...
 
 class Limits(_message.Message):
     __slots__ = ("memory_bytes", "processes", "cpu_milli")

@@ -169,3 +169,6 @@ PIN_BYTES_MAX = 32 << 10
 
 STORING_MS_MAX = 30 * 60 * 1_000
 """How long a task that was stopped may take to store its outputs, in milliseconds."""
+
+SNAPSHOT_CHUNKS_MAX = 16_384
+"""Different chunks in one snapshot of a checkpoint folder. Each file has at least one."""

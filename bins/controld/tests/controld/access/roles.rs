@@ -30,6 +30,7 @@ const ALLOWED: &[(&str, &str, &str)] = &[
         "worker admin",
         "Heartbeat PollTask StartTask ReportTaskResult AppendLog Deregister Pin GetSecrets",
     ),
+    ("NodeService", "worker admin", "UpdateCheckpoints"),
     ("NodeService", READERS, "ListNodes"),
     ("NodeService", OPERATORS, "DrainNode SetMaintenance"),
     ("MLWorkerService", READERS, "GetModel"),

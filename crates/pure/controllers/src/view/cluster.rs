@@ -163,6 +163,7 @@ impl View {
             | Table::KeptRound
             | Table::Archive
             | Table::ArchivedRound
+            | Table::Checkpoints
             | Table::ArtifactByJob
             | Table::ArtifactReference
             | Table::RemovalCursor

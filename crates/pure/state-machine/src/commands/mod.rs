@@ -60,6 +60,7 @@ pub fn minimum_version(kind: &Kind) -> u64 {
         | Kind::assign(_)
         | Kind::start(_)
         | Kind::pin(_)
+        | Kind::update_checkpoints(_)
         | Kind::report_result(_)
         | Kind::expire_lease(_)
         | Kind::cancel_task(_)
@@ -154,6 +155,7 @@ fn handle(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
         Kind::assign(command) => tasks::launch::assign(machine, command),
         Kind::start(command) => tasks::launch::start(machine, command),
         Kind::pin(command) => tasks::pins::pin(machine, command),
+        Kind::update_checkpoints(command) => tasks::checkpoint_updates::update(machine, command),
         Kind::report_result(command) => tasks::task_results::report(machine, command),
         Kind::expire_lease(command) => tasks::task_results::expire(machine, command),
         Kind::cancel_task(command) => tasks::task_stops::cancel(machine, command),

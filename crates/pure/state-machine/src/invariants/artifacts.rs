@@ -35,7 +35,8 @@ pub(super) fn check_fragments(
     })
 }
 
-/// Invariant 13 for derived artifacts: each input of a lineage is committed.
+/// Invariant 13 for artifacts that are made of others: each input of a lineage is committed, and so
+/// is each chunk of a snapshot.
 pub(super) fn check_lineages(
     rows: &dyn Rows,
     violations: &mut Vec<String>,
@@ -46,6 +47,7 @@ pub(super) fn check_lineages(
         if row.state == ArtifactState::ARTIFACT_COMMITTED {
             committed.insert(row.artifact_id);
             needed.extend(lineage_inputs(row.get_lineage()).map(|input| (row.artifact_id, input)));
+            needed.extend(row.chunks.iter().map(|chunk| (row.artifact_id, *chunk)));
         }
         true
     })?;

@@ -86,6 +86,8 @@ fn check_references(
                 .is_some_and(|row| {
                     row.has_lineage() && row.state == ArtifactState::ARTIFACT_COMMITTED
                 }),
+            b'c' => crate::read::artifact(rows, keys::last_number(id).unwrap_or_default())?
+                .is_some_and(|row| row.chunks.contains(&keys::first_number(&key).unwrap_or(0))),
             _ => rows.get(Table::Schedule, id)?.is_some(),
         };
         if !exists {

@@ -25,6 +25,8 @@ pub(crate) enum Reference<'a> {
     Lineage(u64),
     /// The sequence of a job, and a round that it keeps.
     KeptRound(u64, u64),
+    /// The id of a snapshot's manifest.
+    Snapshot(u64),
 }
 
 const JOB: u8 = b'j';
@@ -32,6 +34,7 @@ const TASK: u8 = b't';
 const SCHEDULE: u8 = b's';
 const LINEAGE: u8 = b'r';
 const KEPT_ROUND: u8 = b'k';
+const SNAPSHOT: u8 = b'c';
 
 impl Reference<'_> {
     fn key(self, artifact_id: u64) -> Vec<u8> {
@@ -41,6 +44,7 @@ impl Reference<'_> {
             Reference::Schedule(id) => (SCHEDULE, id.as_bytes().to_vec()),
             Reference::Lineage(id) => (LINEAGE, keys::number(id)),
             Reference::KeptRound(sequence, round) => (KEPT_ROUND, keys::pair(sequence, round)),
+            Reference::Snapshot(id) => (SNAPSHOT, keys::number(id)),
         };
         [&keys::number(artifact_id)[..], &[kind], &id].concat()
     }
@@ -125,6 +129,7 @@ impl ArtifactReferences {
             let live = match kind[0] {
                 SCHEDULE => Some(format!("schedule {}", String::from_utf8_lossy(id))),
                 LINEAGE => None,
+                SNAPSHOT => keys::last_number(id).map(|id| format!("snapshot {id}")),
                 JOB | KEPT_ROUND => describe_live_job(rows, id)?,
                 _ => describe_live_task(rows, id)?,
             };

@@ -5,6 +5,7 @@
 mod archive;
 mod artifacts;
 mod audit;
+mod checkpoints;
 mod cluster;
 mod compute_hours;
 mod curves;
@@ -39,6 +40,7 @@ pub use artifacts::{
     list_artifacts, model_version_of, principal_bytes, replica_usage,
 };
 pub use audit::audit;
+pub use checkpoints::{job_checkpoints, task_checkpoints};
 pub use cluster::{digest, members, members_with_removed, meta};
 pub use compute_hours::group_usage;
 pub use curves::job_curves;

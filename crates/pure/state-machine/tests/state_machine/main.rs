@@ -6,6 +6,7 @@ mod artifacts;
 mod audits;
 mod bound_nodes;
 mod budgets;
+mod checkpoints;
 mod coded_artifacts;
 mod common;
 mod compute_hours;

@@ -73,6 +73,7 @@ async fn get(core: Arc<Core>, _: Context, request: GetJobRequest) -> Answer<GetJ
         response.set_tasks(views::shown_tasks(&*view.rows, &row)?.into());
         let elements = views::element_counts(&*view.rows, &row)?;
         response.round = views::open_round(&*view.rows, &row)?.into();
+        response.checkpoints = views::job_checkpoints(&*view.rows, &row)?.into();
         let waiting_task = views::waiting_task(&*view.rows, &row)?;
         response.job = row.job;
         views::set_waiting(response.mut_job(), waiting_task);

@@ -4,7 +4,9 @@ use raftgrid_os::clock::unix_ms;
 use raftgrid_proto::limits::{REASON_BYTES_MAX, RESULT_BYTES_MAX};
 use std::sync::Arc;
 
+use protobuf::Message;
 use raftgrid_proto::v1::*;
+use raftgrid_replica::ports::CallError;
 use raftgrid_rpc::methods;
 use raftgrid_state_machine::report_digest;
 
@@ -29,6 +31,7 @@ pub(crate) fn register(router: Router) -> Router {
         .unary(&methods::START_TASK, start)
         .unary(&methods::APPEND_LOG, logs::append)
         .unary(&methods::PIN, pin)
+        .unary(&methods::UPDATE_CHECKPOINTS, update_checkpoints)
         .unary(&methods::LIST_NODES, list)
         .unary(&methods::DRAIN_NODE, drain)
         .unary(&methods::DEREGISTER, deregister)
@@ -177,6 +180,24 @@ async fn pin(core: Arc<Core>, context: Context, request: PinRequest) -> Answer<P
         value: String::from_utf8_lossy(&reply.data).into_owned(),
         ..PinResponse::default()
     })
+}
+
+async fn update_checkpoints(
+    core: Arc<Core>,
+    context: Context,
+    request: UpdateCheckpointsRequest,
+) -> Answer<UpdateCheckpointsResponse> {
+    validate::name("task_id", &request.task_id)?;
+    let command = UpdateCheckpoints {
+        task_id: request.task_id,
+        epoch: request.lease_epoch,
+        update: request.update,
+        ..UpdateCheckpoints::default()
+    };
+    let reply =
+        propose(&core, &context, "", Command_oneof_kind::update_checkpoints(command)).await?;
+    let corrupt = |error| CallError::Internal(format!("the reply does not decode: {error}"));
+    Ok(UpdateCheckpointsResponse::parse_from_bytes(&reply.data).map_err(corrupt)?)
 }
 
 async fn list(

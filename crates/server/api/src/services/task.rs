@@ -99,6 +99,7 @@ async fn get(core: Arc<Core>, _: Context, request: GetTaskRequest) -> Answer<Get
     let view = read(&core, request.get_consistency()).await?;
     let mut response = GetTaskResponse::new();
     if let Some(row) = views::task_row(&*view.rows, request.get_task_id())? {
+        response.checkpoints = views::task_checkpoints(&*view.rows, &row)?.into();
         response.task = row.task;
         response.set_found(true);
     }

@@ -14,7 +14,7 @@ use crate::check::state::States;
 const EMPTYING_US: u64 = 120_000_000;
 
 /// Tables that have rows only for jobs, tasks and schedules.
-const TABLES: [Table; 21] = [
+const TABLES: [Table; 22] = [
     Table::Task,
     Table::TaskById,
     Table::TaskByStatus,
@@ -33,6 +33,7 @@ const TABLES: [Table; 21] = [
     Table::KeptRound,
     Table::Archive,
     Table::ArchivedRound,
+    Table::Checkpoints,
     Table::Retention,
     Table::ArtifactByJob,
     Table::ArtifactReference,

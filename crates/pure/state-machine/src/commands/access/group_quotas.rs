@@ -71,7 +71,10 @@ fn words(resource: Resource) -> (&'static str, &'static str) {
 /// lose the result, and keep the work from ending.
 pub(crate) fn finishes_work(kind: &Kind) -> bool {
     match kind {
-        Kind::report_result(_) | Kind::commit_gradient(_) | Kind::commit_model(_) => true,
+        Kind::report_result(_)
+        | Kind::commit_gradient(_)
+        | Kind::commit_model(_)
+        | Kind::update_checkpoints(_) => true,
         // A trainer may upload any number of states.
         Kind::begin_artifact(begin) => !begin.job_id.is_empty() && begin.kind != SHARD_STATE_KIND,
         _ => false,

@@ -112,6 +112,9 @@ pub(crate) fn start_deleting(machine: &mut Machine<'_>, mut row: ArtifactRow) ->
     if ArtifactReferences::find_lineage(&machine.rows, row.artifact_id)?.is_some() {
         return release(machine, row);
     }
+    for chunk in row.take_chunks() {
+        end_reference(machine, &chunk.to_string(), Reference::Snapshot(row.artifact_id))?;
+    }
     if !row.inline.is_empty() {
         return Ok(ArtifactTable::delete(machine, row.artifact_id)?);
     }

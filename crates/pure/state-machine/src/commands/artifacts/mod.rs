@@ -9,4 +9,5 @@ pub(crate) mod name_versions;
 pub(crate) mod names;
 pub(crate) mod pinned_inputs;
 pub(crate) mod recode;
+pub(crate) mod snapshots;
 pub(crate) mod uploads;

@@ -4,6 +4,7 @@
 //! part of it. Its id is the position of BeginArtifact, so no two artifacts share a file.
 
 use protobuf::RepeatedField;
+use raftgrid_proto::checkpoints::CHUNK_KIND;
 use raftgrid_proto::erasure_code::CODE_PLAIN_COPIES;
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, ID_BYTES_MAX};
@@ -90,7 +91,7 @@ fn find_owner(machine: &Machine<'_>, command: &BeginArtifact) -> Result<(u64, St
     }
     // A worker without a token stores the outputs of all groups.
     if machine.is_trusted()
-        && [OUTPUT_KIND, CHECKPOINT_KIND].contains(&command.kind.as_str())
+        && [OUTPUT_KIND, CHECKPOINT_KIND, CHUNK_KIND].contains(&command.kind.as_str())
         && let Some((_, principal)) = groups::reserved_for(machine, &command.name)?
     {
         return Ok((0, principal));

@@ -3,7 +3,7 @@
 use raftgrid_proto::v1::{JobPhase, JobRow, Phase, RoundPhase, TaskRow, TaskStatus};
 use raftgrid_proto::{outputs, trainers};
 
-use super::job_phase::{JobEnd, phase_name};
+use super::job_phase::{JobEnd, is_halted, phase_name};
 use super::job_types::TRAIN;
 use super::outputs::{Outputs, is_trusted};
 use super::{arrays, dag};
@@ -37,7 +37,7 @@ pub(crate) fn end_job(
     stop_tasks(machine, job_sequence, &why, true)
 }
 
-/// Stops all trainers of a job that can't go on without its user, which frees their machines. The
+/// Stops all tasks of a job that can't go on without its user, which frees their machines. The
 /// job pauses if it can, and fails otherwise.
 pub(crate) fn halt(
     machine: &mut Machine<'_>,
@@ -45,13 +45,18 @@ pub(crate) fn halt(
     reason: &str,
 ) -> Result<(), Fault> {
     let mut row = JobTable::get(machine, job_sequence)?;
-    if !may_pause(&row) {
+    if !may_pause(&row) && !has_snapshot(machine, &row)? {
         return end_job(machine, job_sequence, JobPhase::JOB_FAILED, reason);
     }
     row.mut_job().phase = JobPhase::JOB_PAUSED;
     row.mut_job().reason = cut(reason);
     JobTable::put(machine, row);
     stop_tasks(machine, job_sequence, "the job is paused", true)
+}
+
+fn has_snapshot(machine: &Machine<'_>, row: &JobRow) -> Result<bool, Fault> {
+    let checkpoints = read::checkpoints_of_job(&machine.rows, row)?;
+    Ok(checkpoints.is_some_and(|row| row.get_status().version > 0))
 }
 
 /// A pipeline or sweep would wait for a paused job without a word.
@@ -149,6 +154,10 @@ pub(crate) fn end_by_task(
             done(machine, row)
         }
         Some(JobEnd::Failed(reason)) => {
+            // An ended job is deleted after a while, and its snapshots with it.
+            if has_snapshot(machine, &JobTable::get(machine, job_sequence)?)? {
+                return halt(machine, job_sequence, &reason);
+            }
             end_job(machine, job_sequence, JobPhase::JOB_FAILED, &reason)
         }
         Some(JobEnd::Cancelled(reason)) => {
@@ -170,7 +179,7 @@ pub(crate) fn task_ended(machine: &mut Machine<'_>, task_row: &TaskRow) -> Resul
     let spec = job_row.get_job().get_spec();
     let end = if spec.field_type == TRAIN {
         trainer_ended(machine, task_row, job_row)?
-    } else if job_row.get_job().phase.is_over() {
+    } else if job_row.get_job().phase.is_over() || is_halted(job_row.get_job()) {
         None
     } else if task_row.gang.is_some() {
         gangs::member_ended(machine, task_row, job_row)?

@@ -1,6 +1,6 @@
 //! The phases of a job, and how one of its tasks ends it.
 
-use raftgrid_proto::v1::JobPhase;
+use raftgrid_proto::v1::{Job, JobPhase};
 
 use crate::error::Fault;
 use crate::reply::precondition;
@@ -10,6 +10,16 @@ pub(crate) enum JobEnd {
     Done,
     Failed(String),
     Cancelled(String),
+}
+
+/// Whether all tasks of a job share one checkpoint folder, from which it can be resumed.
+pub(crate) fn has_checkpoint_folder(job: &Job) -> bool {
+    job.get_spec().get_task().has_checkpoints() && !job.task_ids.is_empty()
+}
+
+/// Whether a job with a checkpoint folder is paused. All its tasks end then.
+pub(crate) fn is_halted(job: &Job) -> bool {
+    job.phase == JobPhase::JOB_PAUSED && has_checkpoint_folder(job)
 }
 
 pub(crate) fn phase_name(phase: JobPhase) -> &'static str {

@@ -9,7 +9,7 @@ use raftgrid_proto::v1::{JobSpec, Outcome, TrainSpec};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::job_types::{DAG, TASK_TYPES, TRAIN, TRAINING};
+use super::job_types::{COMMAND, DAG, PYTHON, TASK_TYPES, TORCHRUN, TRAIN, TRAINING};
 use super::{arrays, dag, step_inputs};
 use crate::commands::access::groups;
 use crate::commands::lookup;
@@ -58,6 +58,7 @@ pub(crate) fn checked(machine: &Machine<'_>, spec: &JobSpec) -> Result<JobSpec, 
     check_bytes("spec.task_data", spec.task_data.len(), TASK_DATA_BYTES_MAX)?;
     check_spec("spec.task", spec.get_task())?;
     check_gang(spec)?;
+    check_checkpoints(spec)?;
     let mut spec = spec.clone();
     if spec.dag.len() <= DAG_TASKS_MAX {
         step_inputs::resolve(&mut spec)?;
@@ -86,6 +87,17 @@ pub(crate) fn checked(machine: &Machine<'_>, spec: &JobSpec) -> Result<JobSpec, 
     check_shape(machine, &spec)?;
     check_trainings(machine, &spec)?;
     Ok(spec)
+}
+
+/// The elements of an array become tasks later, when a refusal would reach nobody.
+fn check_checkpoints(spec: &JobSpec) -> Result<(), Fault> {
+    let has_program = [COMMAND, PYTHON, TORCHRUN, DAG].contains(&spec.field_type.as_str());
+    if spec.get_task().has_checkpoints() && !has_program {
+        let why =
+            format!("is not for a job of type {}; a training has its rounds", spec.field_type);
+        return Err(invalid("spec.task.checkpoints", why));
+    }
+    Ok(())
 }
 
 /// Checks which tasks the job consists of.

@@ -15,8 +15,7 @@ use crate::commands::artifacts::artifact_use;
 use crate::commands::artifacts::{artifact_deletion, names};
 use crate::commands::kv::writes;
 use crate::commands::lookup;
-use crate::commands::tasks::dependents;
-use crate::commands::tasks::stand_ins;
+use crate::commands::tasks::{checkpoint_folders, dependents, stand_ins};
 use crate::commands::training::{archive, kept_rounds};
 use crate::error::{Fault, Handled};
 use crate::keys;
@@ -118,6 +117,9 @@ fn remove_task(
         return Ok(false);
     }
     if dependents::are_unresolved(machine, row.sequence)? || !remove_outputs(machine, row, left)? {
+        return Ok(false);
+    }
+    if !checkpoint_folders::remove(machine, row, left)? {
         return Ok(false);
     }
     dependents::stop_waiting(machine, row)?;

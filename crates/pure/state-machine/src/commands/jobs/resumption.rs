@@ -1,4 +1,5 @@
-//! ResumeJob: continues a paused job, a training that has ended, or a pipeline at its failed steps.
+//! ResumeJob: continues a paused job, a training that has ended, a job with a checkpoint folder, or
+//! a pipeline at its failed steps.
 //!
 //! A task that has ended never changes. So a new task takes its place, with its id and the records
 //! of its attempts. Then the names of its outputs stay the same.
@@ -10,7 +11,7 @@ use raftgrid_proto::v1::{
     CommandReply, Job, JobChanges, JobPhase, JobRow, JobSpec, Phase, ResumeJob, TaskRow, TaskStatus,
 };
 
-use super::job_phase::phase_name;
+use super::job_phase::{has_checkpoint_folder, is_halted, phase_name};
 use super::job_spec::{fill_bundle_digest, trainer_data};
 use super::job_types::TRAIN;
 use super::{dag, job_end, job_spec, lineage, submission};
@@ -19,7 +20,7 @@ use crate::commands::artifacts::artifact_deletion::end_reference;
 use crate::commands::artifacts::{artifact_use, pinned_inputs};
 use crate::commands::lookup;
 use crate::commands::tasks::dependents;
-use crate::commands::tasks::launch::{NewTask, Predecessor, create};
+use crate::commands::tasks::launch::{NewTask, Predecessor, create_member};
 use crate::commands::tasks::stand_ins;
 use crate::commands::training::origins::{self, Origin};
 use crate::commands::training::{
@@ -47,12 +48,14 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
         return Ok(CommandReply { id: old.job_id, ..machine.existing(old.revision) });
     }
     let trains = old.get_spec().field_type == TRAIN;
-    let has_ended = old.phase.is_over();
+    let has_ended = old.phase.is_over() || has_checkpoint_folder(&old);
     check_has_halted(machine, &row)?;
     if has_ended || has_changes {
         check_may_restart(&row)?;
         change_spec(machine, &mut row, changes)?;
-        program_changes::apply(machine, &mut row, old.get_spec())?;
+        if trains {
+            program_changes::apply(machine, &mut row, old.get_spec())?;
+        }
     }
     let phase =
         if trains { phase_of_resumed_training(row.get_job())? } else { JobPhase::JOB_RUNNING };
@@ -64,8 +67,7 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
     job.reason.clear();
     job.result_json.clear();
     if has_ended {
-        row.failed_tasks = 0;
-        row.first_failure = String::new();
+        forget_failures(&mut row);
     }
     if trains && (has_ended || has_changes) {
         let event = format!(
@@ -88,12 +90,19 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
     Ok(CommandReply { id: old.job_id, ..machine.ok() })
 }
 
+fn forget_failures(row: &mut JobRow) {
+    row.failed_tasks = 0;
+    row.first_failure = String::new();
+    row.gang_failure.clear();
+    row.mut_job().gang_user_failures = 0;
+}
+
 /// A trainer that is still stopping wouldn't be replaced, and a pinned shard has no other.
 pub(super) fn check_has_halted(machine: &Machine<'_>, row: &JobRow) -> Result<(), Fault> {
     let job = row.get_job();
     let is_stopping = |row: &TaskRow| row.get_task().phase == Phase::PHASE_STOPPING;
-    let is_halted = job.pins_shards && job.phase == JobPhase::JOB_PAUSED;
-    if is_halted && read::tasks_of_job(&machine.rows, row.sequence)?.iter().any(is_stopping) {
+    let is_paused = job.pins_shards && job.phase == JobPhase::JOB_PAUSED;
+    if is_paused && read::tasks_of_job(&machine.rows, row.sequence)?.iter().any(is_stopping) {
         let id = &job.job_id;
         return Err(precondition(format!(
             "tasks of job {id} are still stopping; try again in a moment"
@@ -135,14 +144,15 @@ fn check_may_restart(row: &JobRow) -> Result<(), Fault> {
             "job {id} is a sweep; resume each of its trainings, such as {id}/0, or retry the \
              failed ones"
         )
-    } else if spec.field_type != TRAIN && !dag::is_graph(spec) {
+    } else if spec.field_type != TRAIN && !dag::is_graph(spec) && !has_checkpoint_folder(job) {
         format!(
-            "job {id} is {phase}, and only trainings and pipelines can begin in the middle; run \
-             it again"
+            "job {id} is {phase}, and only trainings, pipelines and jobs with checkpoints can \
+             begin in the middle; run it again"
         )
     } else if dag::is_graph(spec) && job.phase == JobPhase::JOB_COMPLETED {
         format!("job {id} is {phase}, so it has no failed step")
-    } else if !job.phase.is_over() && (row.open_tasks > 0 || dag::is_graph(spec)) {
+    } else if !job.phase.is_over() && !is_halted(job) && (row.open_tasks > 0 || dag::is_graph(spec))
+    {
         format!("job {id} is {phase}; to change it, cancel it first")
     } else if row.open_tasks > 0 {
         format!("{} tasks of job {id} are still stopping; try again in a moment", row.open_tasks)
@@ -181,6 +191,11 @@ fn change_spec(
             round_settings::check(spec.get_train())?;
         }
         trainer_data(&spec)?;
+    } else if has_checkpoint_folder(row.get_job()) {
+        check_same_folder(old, &spec, changes)?;
+        if !changes.task_data.is_empty() {
+            spec.task_data.clone_from(&changes.task_data);
+        }
     } else if changes.rounds > 0 || !changes.task_data.is_empty() || !changes.platform.is_empty() {
         return Err(invalid("changes", "a pipeline can get only new code"));
     }
@@ -202,6 +217,16 @@ fn change_spec(
         quarantine::clear(row);
     }
     row.mut_job().set_spec(spec);
+    Ok(())
+}
+
+fn check_same_folder(old: &JobSpec, new: &JobSpec, changes: &JobChanges) -> Result<(), Fault> {
+    if changes.rounds > 0 || changes.from_round > 0 || !changes.platform.is_empty() {
+        return Err(invalid("changes", "only a training has rounds and a platform"));
+    }
+    if old.get_task().get_checkpoints().path != new.get_task().get_checkpoints().path {
+        return Err(invalid("changes.task.checkpoints.path", "must stay the same"));
+    }
     Ok(())
 }
 
@@ -279,7 +304,7 @@ fn check_is_resolved(machine: &Machine<'_>, row: &TaskRow) -> Result<(), Fault> 
     Ok(())
 }
 
-/// Replaces the trainers that have ended, or the steps of a pipeline that have failed.
+/// Replaces the tasks that have ended. Of a pipeline, it replaces only the steps that have failed.
 pub(super) fn restart_tasks(
     machine: &mut Machine<'_>,
     job_row: &JobRow,
@@ -319,9 +344,12 @@ fn restart(
     mut old: TaskRow,
 ) -> Result<(), Fault> {
     let mut task = old.take_task();
-    let (mut spec, task_data) = match job.field_type == TRAIN {
-        true => (sites::spec_of_trainer(job, &task.task_id), trainer_data(job)?),
-        false => (task.take_spec(), task.task_data),
+    let (mut spec, task_data) = if job.field_type == TRAIN {
+        (sites::spec_of_trainer(job, &task.task_id), trainer_data(job)?)
+    } else if dag::is_graph(job) {
+        (task.take_spec(), task.task_data)
+    } else {
+        (job.get_task().clone(), job.task_data.clone())
     };
     if job.field_type != TRAIN && spec.bundle_artifact == old_bundle {
         spec.bundle_artifact.clone_from(&job.get_task().bundle_artifact);
@@ -344,6 +372,6 @@ fn restart(
             dependents: old.dependents,
         }),
     };
-    let row = create(machine, new)?;
+    let row = create_member(machine, new, old.gang.into_option())?;
     stand_ins::attach(machine, row, task.train)
 }

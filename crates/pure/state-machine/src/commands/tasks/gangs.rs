@@ -16,7 +16,7 @@ use raftgrid_proto::v1::{
     Assign, GangFailure, GangPlace, JobRow, Node, Phase, TaskRow, TaskStatus,
 };
 
-use crate::commands::jobs::job_phase::JobEnd;
+use crate::commands::jobs::job_phase::{JobEnd, is_halted};
 use crate::commands::lookup;
 use crate::error::Fault;
 use crate::machine::Machine;
@@ -268,7 +268,7 @@ pub(crate) fn member_left(
     member: &TaskRow,
 ) -> Result<Option<JobEnd>, Fault> {
     let job_row = JobTable::get(machine, member.job_sequence)?;
-    if job_row.get_job().phase.is_over() {
+    if job_row.get_job().phase.is_over() || is_halted(job_row.get_job()) {
         return Ok(None);
     }
     let rows = read::tasks_of_job(&machine.rows, job_row.sequence)?;

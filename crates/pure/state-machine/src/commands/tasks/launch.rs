@@ -10,7 +10,7 @@ use raftgrid_proto::v1::{
 };
 
 use super::placement_spec::check_placement;
-use super::{dependencies, gangs};
+use super::{checkpoint_folders, dependencies, gangs};
 use crate::attempts;
 use crate::commands::access::groups;
 use crate::commands::artifacts::{artifact_use, pinned_inputs};
@@ -116,6 +116,7 @@ pub(crate) fn create_member(
         .note_absent(Table::TaskByStatus, &keys::task_by_status(TaskStatus::PENDING, row.sequence));
     machine.meta.next_task_sequence += 1;
     reference_artifacts(machine, &mut row)?;
+    checkpoint_folders::attach(machine, &row)?;
     dependencies::block(machine, &mut row)?;
     if row.unmet == 0 {
         pinned_inputs::pin(machine, &mut row)?;

@@ -9,7 +9,7 @@ use raftgrid_proto::v1::{
 };
 
 use super::gangs::FailureCause;
-use super::{dependencies, gangs};
+use super::{checkpoint_folders, dependencies, gangs};
 use crate::attempts;
 use crate::commands::jobs::{dag, job_end};
 use crate::error::Fault;
@@ -245,10 +245,12 @@ fn count_user_failure(
     } else {
         count_in_window(row.mut_retry_window(), total, machine.now_ms())
     };
+    let has_snapshot_to_try = checkpoint_folders::count_failure(machine, row)?;
     let spec = row.get_task().get_spec();
     let allowed = if spec.retries_given { spec.max_retries } else { MAX_RETRIES_DEFAULT };
     let retries = if retryable { allowed } else { 0 };
-    if recent <= retries && total <= retries.saturating_mul(RETRIES_TOTAL_FACTOR) {
+    let has_retries = recent <= retries && total <= retries.saturating_mul(RETRIES_TOTAL_FACTOR);
+    if has_retries && has_snapshot_to_try {
         return Ok(None);
     }
     Ok(Some(if retries == 0 { Phase::PHASE_ERROR } else { Phase::PHASE_RETRIES_EXHAUSTED }))

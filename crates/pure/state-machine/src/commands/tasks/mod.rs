@@ -1,6 +1,8 @@
 //! Commands for tasks, and for the queues in which they wait.
 
 mod black_holes;
+pub(crate) mod checkpoint_folders;
+pub(crate) mod checkpoint_updates;
 pub(crate) mod dependencies;
 pub(crate) mod dependents;
 pub(crate) mod gangs;

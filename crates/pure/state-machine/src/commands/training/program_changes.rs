@@ -76,6 +76,7 @@ fn program(spec: &JobSpec) -> impl PartialEq + '_ {
         legacy_agents: _,
         outputs: _,
         optional_outputs: _,
+        checkpoints: _,
         auxiliary: _,
         unknown_fields: _,
         cached_size: _,

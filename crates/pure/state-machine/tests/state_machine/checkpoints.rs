@@ -1,0 +1,236 @@
+//! Checkpoint folders: their snapshots, the one that an attempt gets, and the pause of a job.
+
+use protobuf::Message;
+use raftgrid_proto::checkpoints::{CHUNK_KIND, chunk_name};
+use raftgrid_proto::v1::{CheckpointUpdate_oneof_kind as Update, Command_oneof_kind as Kind, *};
+use raftgrid_state_machine::views;
+
+use crate::common::*;
+
+const JOB: &str = "job";
+
+fn update(task_id: &str, epoch: u64, update: Update) -> Kind {
+    Kind::update_checkpoints(UpdateCheckpoints {
+        task_id: task_id.into(),
+        epoch,
+        update: Some(CheckpointUpdate { kind: Some(update), ..Default::default() }).into(),
+        ..Default::default()
+    })
+}
+
+/// Returns the version of the snapshot that the attempt gets, or 0.
+fn restored(world: &mut World, task_id: &str, epoch: u64) -> u64 {
+    let reply = world.ok(update(task_id, epoch, Update::begin(true)));
+    UpdateCheckpointsResponse::parse_from_bytes(&reply.data).expect("it decodes").version
+}
+
+/// Stores a chunk whose content is `text`, unless it exists.
+fn chunk(world: &mut World, text: &str) -> u64 {
+    let name = chunk_name(JOB, text);
+    let known = views::find_artifact(&world.rows, &name).expect("readable");
+    known.map_or_else(|| world.store_as("", CHUNK_KIND, &name, text), |row| row.artifact_id)
+}
+
+fn snapshot(world: &mut World, chunks: &[&str]) -> Update {
+    let manifest = format!("manifest-{}", world.index);
+    Update::commit(SnapshotCommit {
+        manifest_artifact: chunk(world, &manifest),
+        chunk_artifacts: chunks.iter().map(|text| chunk(world, text)).collect(),
+        has_new_checkpoint: true,
+        ..SnapshotCommit::default()
+    })
+}
+
+/// A job of two members.
+struct Gang {
+    world: World,
+    epoch: u64,
+}
+
+impl Gang {
+    fn start() -> Self {
+        let mut spec = gang_spec(JOB, 2, 2);
+        let task = spec.mut_task();
+        task.mut_checkpoints().path = "out".into();
+        task.retries_given = true;
+        task.max_retries = 100;
+        let mut gang = Self { world: World::with_nodes(), epoch: 0 };
+        gang.world.ok(submit_job(spec));
+        assert_eq!(gang.place(), 0);
+        gang
+    }
+
+    /// Begins the next attempt. Returns the version that both members restore.
+    fn place(&mut self) -> u64 {
+        self.world.now_ms += 1_000;
+        self.world.ok(assign(&[(&member(JOB, 0), "node-a"), (&member(JOB, 1), "node-b")]));
+        self.epoch = self.world.row(&member(JOB, 0)).open_epoch;
+        let [first, second] =
+            [0, 1].map(|i| restored(&mut self.world, &member(JOB, i), self.epoch));
+        assert_eq!(first, second);
+        first
+    }
+
+    fn save(&mut self, chunks: &[&str]) {
+        let snapshot = snapshot(&mut self.world, chunks);
+        self.world.ok(update(&member(JOB, 0), self.epoch, snapshot));
+    }
+
+    fn report(&mut self, index: u32, status: TaskStatus) {
+        self.world.ok(report(&member(JOB, index), self.epoch, status, |it| it.exit_code = 1));
+    }
+
+    fn fail(&mut self) {
+        self.report(0, TaskStatus::FAILED);
+        self.report(1, TaskStatus::FAILED);
+    }
+
+    fn lose_a_machine(&mut self) {
+        self.report(0, TaskStatus::FAILED);
+        self.world.ok(expire(&member(JOB, 1), self.epoch));
+    }
+
+    fn resume(&mut self, changes: JobChanges) -> CommandReply {
+        let changes = Some(changes).into();
+        self.world.run(Kind::resume_job(ResumeJob {
+            job_id: JOB.into(),
+            changes,
+            ..Default::default()
+        }))
+    }
+
+    fn has(&self, artifact: &str) -> bool {
+        let row = views::find_artifact(&self.world.rows, artifact).expect("readable");
+        row.is_some_and(|row| row.state == ArtifactState::ARTIFACT_COMMITTED)
+    }
+
+    fn phase(&self) -> JobPhase {
+        self.world.job(JOB).phase
+    }
+}
+
+#[test]
+fn three_snapshots_stay_with_their_chunks_and_a_lost_upload_goes() {
+    let mut gang = Gang::start();
+    chunk(&mut gang.world, "lost");
+    for own in ["a", "b", "c", "d"] {
+        gang.save(&["frozen", own]);
+    }
+    let chunks = ["lost", "a", "b", "d", "frozen"].map(|text| gang.has(&chunk_name(JOB, text)));
+    assert_eq!(chunks, [false, false, true, true, true]);
+    assert_eq!([1, 2].map(|it| gang.has(&format!("job/checkpoints@{it}"))), [false, true]);
+    let remove = RemoveArtifact { artifact: chunk_name(JOB, "d"), ..Default::default() };
+    gang.world.must(Kind::remove_artifact(remove), Outcome::PRECONDITION);
+}
+
+#[test]
+fn an_old_attempt_cannot_commit_and_a_repeated_commit_adds_nothing() {
+    let mut gang = Gang::start();
+    let first = update(&member(JOB, 0), gang.epoch, snapshot(&mut gang.world, &["a"]));
+    gang.world.ok(first.clone());
+    gang.world.ok(first);
+    let late = update(&member(JOB, 0), gang.epoch, snapshot(&mut gang.world, &["b"]));
+    gang.lose_a_machine();
+    gang.world.must(late, Outcome::STALE_LEASE);
+    assert_eq!(gang.place(), 1);
+}
+
+#[test]
+fn a_lost_machine_is_no_failure_of_the_script() {
+    let mut gang = Gang::start();
+    gang.save(&["a"]);
+    gang.save(&["b"]);
+    for _ in 0..5 {
+        gang.lose_a_machine();
+        assert_eq!(gang.place(), 2);
+    }
+}
+
+#[test]
+fn a_bug_after_the_newest_checkpoint_pauses_the_job_although_it_catches_up() {
+    let mut gang = Gang::start();
+    gang.save(&["a"]);
+    gang.save(&["b"]);
+    let given = [(); 3].map(|()| {
+        gang.fail();
+        gang.place()
+    });
+    assert_eq!(given, [2, 2, 1]);
+    gang.save(&["b"]);
+    gang.fail();
+    assert_eq!(gang.phase(), JobPhase::JOB_PAUSED);
+    let changes = JobChanges { task_data: br#"{"argv":["fixed"]}"#.to_vec(), ..Default::default() };
+    assert_eq!(gang.resume(changes.clone()).outcome, Outcome::OK);
+    assert_eq!((gang.place(), gang.world.task(&member(JOB, 1)).task_data), (3, changes.task_data));
+}
+
+#[test]
+fn the_only_snapshot_is_never_replaced_by_an_empty_folder() {
+    let mut gang = Gang::start();
+    gang.save(&["a"]);
+    for _ in 0..2 {
+        gang.fail();
+        assert_eq!(gang.place(), 1);
+    }
+    let remove = RemoveArtifact { artifact: "job/checkpoints".into(), ..Default::default() };
+    gang.world.ok(Kind::remove_artifact(remove));
+    gang.world
+        .must(update(&member(JOB, 0), gang.epoch, Update::begin(true)), Outcome::PRECONDITION);
+}
+
+#[test]
+fn a_refusal_pauses_the_job_at_once() {
+    let mut gang = Gang::start();
+    gang.save(&["a"]);
+    gang.world.ok(update(&member(JOB, 0), gang.epoch, Update::refusal("it did not resume".into())));
+    assert_eq!(gang.resume(JobChanges::new()).outcome, Outcome::PRECONDITION, "one still stops");
+    gang.report(1, TaskStatus::FAILED);
+    assert!(gang.phase() == JobPhase::JOB_PAUSED && gang.world.job(JOB).reason.contains("resume"));
+    gang.resume(JobChanges::new());
+    assert_eq!(gang.place(), 1);
+}
+
+#[test]
+fn snapshots_go_with_their_job_unless_they_have_another_name() {
+    let mut gang = Gang::start();
+    gang.save(&["a"]);
+    let tag =
+        NameArtifact { from: "job/checkpoints".into(), name: "best".into(), ..Default::default() };
+    gang.world.ok(Kind::name_artifact(tag));
+    gang.save(&["b"]);
+    let chunks = ["a", "b"].map(|text| chunk(&mut gang.world, text).to_string());
+    gang.report(0, TaskStatus::COMPLETED);
+    gang.report(1, TaskStatus::COMPLETED);
+    gang.world.ok(Kind::remove_job(RemoveJob { job_id: JOB.into(), ..Default::default() }));
+    assert_eq!(chunks.each_ref().map(|id| gang.has(id)), [true, false]);
+    let remove = RemoveArtifact { artifact: "best".into(), ..Default::default() };
+    gang.world.ok(Kind::remove_artifact(remove));
+    assert!(!gang.has(&chunks[0]) && !gang.has("job/checkpoints"));
+}
+
+#[test]
+fn the_retry_of_a_task_continues_from_its_snapshot() {
+    let mut world = World::with_nodes();
+    let mut task =
+        SubmitTask { task_id: JOB.into(), task_type: "command".into(), ..Default::default() };
+    task.mut_spec().mut_checkpoints().path = "out".into();
+    world.ok(Kind::submit_task(task));
+    let epoch = world.assign(JOB, "node-a");
+    let snapshot = snapshot(&mut world, &["a"]);
+    world.ok(update(JOB, epoch, snapshot));
+    world.ok(report(JOB, epoch, TaskStatus::FAILED, |it| it.exit_code = 65));
+    let copy = world.ok(retry(JOB)).id;
+    let epoch = world.assign(&copy, "node-a");
+    assert_eq!(restored(&mut world, &copy, epoch), 1);
+}
+
+#[test]
+fn a_folder_that_cannot_work_is_refused_with_its_job() {
+    let mut world = World::with_nodes();
+    let specs = [gang_spec(JOB, 1, 2), train_spec(JOB)].map(|spec| (spec, "out"));
+    let paths = [".", "/", "../out", ""].map(|path| (gang_spec(JOB, 2, 2), path));
+    for (mut spec, path) in specs.into_iter().chain(paths) {
+        spec.mut_task().mut_checkpoints().path = path.into();
+        assert!(world.must(submit_job(spec), Outcome::INVALID).message.contains("checkpoints"));
+    }
+}
