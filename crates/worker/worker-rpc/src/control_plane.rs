@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use grpcio::Environment;
 use raftgrid_client::{Client, ClientConfig, ClientError, Upload};
+use raftgrid_proto::checkpoints::CHUNK_KIND;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::*;
 use raftgrid_worker::control_plane::ModelSink;
@@ -203,6 +204,22 @@ impl ControlPlane for GrpcControlPlane {
         Ok(self.own_calls().call(&PIN, &request, ATTEMPT_EXTRA).map_err(control_plane_error)?.value)
     }
 
+    fn update_checkpoints(
+        &self,
+        lease: &LeaseId,
+        update: CheckpointUpdate_oneof_kind,
+    ) -> Result<UpdateCheckpointsResponse, ControlPlaneError> {
+        let request = UpdateCheckpointsRequest {
+            task_id: lease.task_id.clone(),
+            lease_epoch: lease.epoch,
+            update: Some(CheckpointUpdate { kind: Some(update), ..Default::default() }).into(),
+            ..Default::default()
+        };
+        self.own_calls()
+            .call(&UPDATE_CHECKPOINTS, &request, ATTEMPT_EXTRA)
+            .map_err(control_plane_error)
+    }
+
     fn secrets(&self, lease: &LeaseId) -> Result<Vec<Label>, ControlPlaneError> {
         let request = GetSecretsRequest {
             task_id: lease.task_id.clone(),
@@ -322,5 +339,33 @@ impl ControlPlane for GrpcControlPlane {
             .put_artifact(&upload, &mut &mut *body, &mut |_, _| {})
             .map_err(control_plane_error)?;
         Ok(response.take_artifact_id())
+    }
+
+    fn put_chunk(&self, name: &str, bytes: &[u8]) -> Result<String, ControlPlaneError> {
+        let upload =
+            Upload { name: name.to_owned(), kind: CHUNK_KIND.to_owned(), ..Upload::default() };
+        let mut source = std::io::Cursor::new(bytes);
+        let stored = self.transfers.put_artifact(&upload, &mut source, &mut |_, _| {});
+        Ok(stored.map_err(control_plane_error)?.artifact_id)
+    }
+
+    fn put_key(&self, request: AddRequest) -> Result<(), ControlPlaneError> {
+        let request = AddRequest { request_id: raftgrid_client::request_id(), ..request };
+        self.calls.call(&KV_ADD, &request, ATTEMPT_EXTRA).map(drop).map_err(control_plane_error)
+    }
+
+    fn get_key(&self, key: &str) -> Result<Option<Vec<u8>>, ControlPlaneError> {
+        let request = GetRequest { key: key.to_owned(), linearizable: true, ..Default::default() };
+        let response =
+            self.calls.call(&KV_GET, &request, ATTEMPT_EXTRA).map_err(control_plane_error)?;
+        Ok(response.found.then_some(response.data))
+    }
+
+    fn list_keys(&self, prefix: &str) -> Result<Vec<KeyValue>, ControlPlaneError> {
+        self.calls.kv_list(prefix).map_err(control_plane_error)
+    }
+
+    fn members(&self, job_id: &str) -> Result<Vec<Task>, ControlPlaneError> {
+        Ok(self.calls.get_job(job_id).map_err(control_plane_error)?.tasks.into_vec())
     }
 }

@@ -79,6 +79,8 @@ pub struct WorkerConfig {
     /// Folder of the jobs' virtual environments, which all workers of a machine may share. `None`
     /// means a folder below `dir`.
     pub venvs: Option<PathBuf>,
+    /// Has the working folders of tasks with checkpoints. Its real path is the same on all workers.
+    pub checkpoint_dir: PathBuf,
     /// `None`: tasks run as the worker's user.
     pub task_user: Option<TaskUser>,
 }
@@ -122,6 +124,7 @@ impl WorkerConfig {
             requires_privacy: false,
             pass_env: Vec::new(),
             venvs: None,
+            checkpoint_dir: "/var/tmp".into(),
             task_user: None,
         }
     }

@@ -133,6 +133,14 @@ pub trait ControlPlane: Send + Sync {
     fn pin(&self, _lease: &LeaseId, _key: &str, value: &str) -> Result<String, ControlPlaneError> {
         Ok(value.to_owned())
     }
+    /// Begins an attempt with a checkpoint folder, commits a snapshot, or says what is wrong.
+    fn update_checkpoints(
+        &self,
+        _lease: &LeaseId,
+        _update: CheckpointUpdate_oneof_kind,
+    ) -> Result<UpdateCheckpointsResponse, ControlPlaneError> {
+        Err(no_checkpoints())
+    }
     /// Returns the secrets that the attempt's task names.
     fn secrets(&self, _lease: &LeaseId) -> Result<Vec<Label>, ControlPlaneError> {
         Err(ControlPlaneError::Unimplemented("this control plane has no secrets".to_owned()))
@@ -188,4 +196,28 @@ pub trait ControlPlane: Send + Sync {
             "failed to store artifact {name}: this control plane does not store artifacts"
         )))
     }
+    /// Stores a chunk of a snapshot, and returns its artifact id once it is durable.
+    fn put_chunk(&self, _name: &str, _bytes: &[u8]) -> Result<String, ControlPlaneError> {
+        Err(no_checkpoints())
+    }
+    /// Sets a replicated key.
+    fn put_key(&self, _request: AddRequest) -> Result<(), ControlPlaneError> {
+        Err(no_checkpoints())
+    }
+    /// Returns the current value of a replicated key, or `None` if it doesn't exist.
+    fn get_key(&self, _key: &str) -> Result<Option<Vec<u8>>, ControlPlaneError> {
+        Err(no_checkpoints())
+    }
+    /// Returns the keys with this prefix and their revisions, without their values.
+    fn list_keys(&self, _prefix: &str) -> Result<Vec<KeyValue>, ControlPlaneError> {
+        Err(no_checkpoints())
+    }
+    /// Returns the tasks of a gang.
+    fn members(&self, _job_id: &str) -> Result<Vec<Task>, ControlPlaneError> {
+        Err(no_checkpoints())
+    }
+}
+
+fn no_checkpoints() -> ControlPlaneError {
+    ControlPlaneError::Unimplemented("this control plane has no checkpoint folders".to_owned())
 }

@@ -29,6 +29,7 @@
 //! - When an attempt is reported, all its processes are dead, or the kernel can't kill them.
 //! - An attempt ends with one report, or with none if its lease went to another attempt.
 
+mod checkpoints;
 pub mod config;
 pub mod control_plane;
 pub mod executor;
@@ -41,6 +42,7 @@ pub mod machine;
 pub mod matmul;
 mod meter;
 mod monitor;
+mod parallel;
 pub mod process;
 mod random;
 pub mod runtime;

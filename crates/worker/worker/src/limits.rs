@@ -140,6 +140,17 @@ pub const LOCK_FILE_BYTES_MAX: u64 = 16 << 20;
 pub const NOTICE_POLL_MS: u64 = 1_000;
 /// How long the cloud may take to answer, in milliseconds.
 pub const NOTICE_TIMEOUT_MS: u64 = 5_000;
+/// Shortest pause between two looks at a checkpoint folder, in milliseconds.
+pub const CHECKPOINT_POLL_MS: u64 = 200;
+/// The pause is at least so many times as long as the look took.
+pub const CHECKPOINT_PAUSE_FACTOR: u64 = 10;
+/// Rate at which a member sends its listings through the Raft log, in bytes per millisecond.
+pub const LISTING_BYTES_PER_MS: u64 = 256;
+/// Chunks that a member uploads or downloads at the same time.
+pub const CHUNK_TRANSFERS: usize = 4;
+/// How long the working folder of a task with checkpoints stays for its next attempt, in
+/// milliseconds.
+pub const WORKSPACE_KEPT_MS: u64 = 60 * 60 * 1_000;
 
 const _: () = assert!(STDOUT_TAIL_BYTES_MAX < RESULT_BYTES_MAX);
 const _: () = assert!(

@@ -98,6 +98,10 @@ pub struct WorkerSettings {
     /// `venvs` in the worker's directory.
     #[structopt(long, value_name = "DIR")]
     pub venvs: Option<PathBuf>,
+    /// Folder in which tasks with [checkpoints](checkpoints.md) run. It must have the same path on
+    /// all workers.
+    #[structopt(long, value_name = "DIR", default_value = "/var/tmp")]
+    pub checkpoint_dir: PathBuf,
     /// Name or number of the [user that tasks run as](workerd.md#a-user-for-tasks). Each group gets
     /// another one. Needs root. Default: the worker's user.
     #[structopt(long, value_name = "USER")]
@@ -183,6 +187,7 @@ impl WorkerConfig {
             python_path: settings.python_path.clone().unwrap_or_default(),
             slice_address: settings.slice_addr,
             venvs: settings.venvs.clone(),
+            checkpoint_dir: settings.checkpoint_dir.clone(),
             task_user: task_user.map_err(|why| origin!(settings.task_user).invalid(why))?,
             pass_env: settings.pass_env.clone(),
             stop_grace_ms: settings.stop_grace.map_or(stop_grace_ms, |Millis(ms)| ms),

@@ -22,6 +22,7 @@ use crate::files::home::Home;
 use crate::files::inputs::Inputs;
 use crate::files::logs::LogShipper;
 use crate::files::venvs::Venvs;
+use crate::files::workspace;
 use crate::machine::cgroup::{self, Cgroup, Cgroups};
 use crate::machine::gpu_pool::GpuPool;
 use crate::machine::group_users::GroupUsers;
@@ -100,6 +101,7 @@ impl Shared {
             })
         };
         remove_ended();
+        workspace::prune(&self.config.checkpoint_dir, 0);
         let is_short = || disk::is_short_of(&self.tasks_folder, needed);
         self.inputs.prune(&is_short);
         if is_short() {

@@ -33,7 +33,9 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("recovery", &["raft-driver", "state-machine", "store"]),
     ("store-rocks", &["store"]),
     ("fragments", &["proto", "crashpoint", "os"]),
-    ("worker", &["proto", "aggregation", "config", "crashpoint", "os"]),
+    // Knows one folder, and nothing about the cluster.
+    ("checkpoints", &["proto", "os"]),
+    ("worker", &["proto", "aggregation", "checkpoints", "config", "crashpoint", "os"]),
     (
         "replica",
         &[
@@ -151,6 +153,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "commands",
         &[
             "backup",
+            "checkpoints",
             "client",
             "config",
             "os",

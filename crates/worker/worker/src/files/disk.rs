@@ -24,6 +24,11 @@ pub(crate) fn is_short_of(folder: &Path, needed: u64) -> bool {
     lacks(folder, needed, 50, DISK_SHORT_BYTES)
 }
 
+/// Whether what only saves time must be deleted before `needed` bytes are written.
+pub(crate) fn has_little_to_spare(folder: &Path, needed: u64) -> bool {
+    lacks(folder, needed, 4, DISK_SPARE_BYTES)
+}
+
 /// Whether so many bytes can be written at all.
 pub(crate) fn fits(folder: &Path, bytes: u64) -> bool {
     !lacks(folder, bytes, 1, 0..=0)
@@ -46,7 +51,7 @@ pub(crate) fn remove_ended(tasks_folder: &Path, needed: u64, is_running: &dyn Fn
     ended.sort_unstable();
     let excess = ended.len().saturating_sub(TASK_DIRS_KEPT);
     for (at, (_, folder)) in ended.iter().enumerate() {
-        if at >= excess && !lacks(tasks_folder, needed, 4, DISK_SPARE_BYTES) {
+        if at >= excess && !has_little_to_spare(tasks_folder, needed) {
             return;
         }
         // A folder that can't be deleted now is tried again later.

@@ -16,12 +16,14 @@ use std::time::{Duration, SystemTime};
 use parking_lot::Mutex;
 use raftgrid_base::hex;
 use raftgrid_os::clock::boottime_ms;
+use raftgrid_proto::checkpoints::SNAPSHOT_KIND;
 use raftgrid_proto::exit_code;
 use raftgrid_proto::outputs::{FOLDER_KIND, FOLDER_SUFFIX};
 use raftgrid_proto::v1::ArtifactInfo;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use super::snapshots::SnapshotDownload;
 use super::{disk, folders};
 use crate::control_plane::{ControlPlane, ControlPlaneError};
 use crate::limits::INPUT_MISSING_MS;
@@ -90,7 +92,8 @@ impl InputRequest<'_> {
     /// A folder is a tar file. It stays one if the task names it so.
     pub(crate) fn is_folder(&self, info: &ArtifactInfo) -> bool {
         let is_output = info.kind == "output" && info.name.ends_with(FOLDER_SUFFIX);
-        (info.kind == FOLDER_KIND || is_output) && !self.name.ends_with(FOLDER_SUFFIX)
+        let is_packed = info.kind == FOLDER_KIND || is_output;
+        (is_packed && !self.name.ends_with(FOLDER_SUFFIX)) || info.kind == SNAPSHOT_KIND
     }
 }
 
@@ -281,7 +284,7 @@ impl Inputs {
             return Err(SetupError::new(exit_code::TRY_AGAIN, why));
         }
         let entry = self.folder.join(crate::random::random_token());
-        let input = download(request, info, &entry, key).inspect_err(|_| {
+        let input = download(request, info, &entry, key, make_room).inspect_err(|_| {
             let _ = folders::remove(&entry);
         })?;
         Ok(slot.insert(Arc::new(input)).clone())
@@ -333,10 +336,17 @@ fn download(
     info: &ArtifactInfo,
     entry: &Path,
     key: String,
+    make_room: &dyn Fn(u64),
 ) -> Result<Input, SetupError> {
     let failed = os_error("store an input");
     let received = entry.join("received");
     folders::make_private(entry).map_err(&failed)?;
+    if info.kind == SNAPSHOT_KIND {
+        let InputRequest { control_plane, control, .. } = *request;
+        let download = SnapshotDownload { control_plane, control, user: None };
+        download.restore(&download.manifest(&info.artifact_id)?, &received, make_room)?;
+        return seal(request, entry, &received, key).map_err(failed);
+    }
     let mut file = File::create_new(&received).map_err(&failed)?;
     let digest = request.ask(|| {
         file.set_len(0)

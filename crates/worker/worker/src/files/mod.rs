@@ -15,5 +15,7 @@ pub(crate) mod packages;
 mod packed_folder;
 pub(crate) mod pinned;
 pub mod sealed;
+pub(crate) mod snapshots;
 pub(crate) mod task_files;
 pub(crate) mod venvs;
+pub(crate) mod workspace;

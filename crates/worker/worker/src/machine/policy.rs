@@ -141,6 +141,7 @@ fn spec_parts(spec: &TaskSpec) -> Value {
         secrets,
         outputs,
         optional_outputs,
+        checkpoints,
         // `Candidate` has its content.
         bundle_artifact: _,
         // These decide only where, when and how long the task runs.
@@ -170,7 +171,9 @@ fn spec_parts(spec: &TaskSpec) -> Value {
     } = spec;
     let variables: Vec<[&str; 2]> = env.iter().map(|it| [it.get_key(), it.get_value()]).collect();
     let lists = [secrets.as_slice(), outputs.as_slice(), optional_outputs.as_slice()];
-    json!([variables, requirements, requirements_file, image, lists])
+    // The arguments of a command can decide what it runs.
+    let checkpoints = checkpoints.as_ref().map(|it| (&it.path, it.resume_args.as_slice()));
+    json!([variables, requirements, requirements_file, image, lists, checkpoints])
 }
 
 fn train_parts(train: &TrainSpec) -> Value {

@@ -10,8 +10,11 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-use rustix::process::{Gid, Uid, geteuid};
-use rustix::thread::{set_no_new_privs, set_thread_gid, set_thread_groups, set_thread_uid};
+use rustix::process::{Gid, Uid, getegid, geteuid, getgroups};
+use rustix::thread::{
+    set_no_new_privs, set_thread_gid, set_thread_groups, set_thread_res_gid, set_thread_res_uid,
+    set_thread_uid,
+};
 
 use super::probe;
 use crate::files::folders;
@@ -183,6 +186,37 @@ pub(crate) fn command(user: Option<&TaskUser>, program: &str) -> Command {
         command.uid(user.uid).gid(user.gid).env_clear().envs(inherited(&[]));
     }
     command
+}
+
+/// Runs `work` on this thread with the file permissions of `user`, if there is one. Linux keeps
+/// credentials for each thread. The real user stays root, so a task can't signal or trace the
+/// thread. `work` must start no thread, because that would keep the user.
+pub(crate) fn act_as<T>(
+    user: Option<&TaskUser>,
+    work: impl FnOnce() -> io::Result<T>,
+) -> io::Result<T> {
+    let Some(user) = user else { return work() };
+    let _own = OwnCredentials { uid: geteuid(), gid: getegid(), groups: getgroups()? };
+    set_thread_groups(&[])?;
+    set_thread_res_gid(None, Gid::from_raw(user.gid), None)?;
+    set_thread_res_uid(None, Uid::from_raw(user.uid), None)?;
+    work()
+}
+
+/// Gives the thread these credentials back when it is dropped.
+struct OwnCredentials {
+    uid: Uid,
+    gid: Gid,
+    groups: Vec<Gid>,
+}
+
+impl Drop for OwnCredentials {
+    fn drop(&mut self) {
+        // The saved user is root, so these succeed. If not, the thread only has fewer rights.
+        let _ = set_thread_res_uid(None, self.uid, None);
+        let _ = set_thread_res_gid(None, self.gid, None);
+        let _ = set_thread_groups(&self.groups);
+    }
 }
 
 /// Gives up root for good. Runs in the shim, which has only one thread.

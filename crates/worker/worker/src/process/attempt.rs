@@ -3,11 +3,13 @@
 
 use std::fs::{self, File};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::panic::resume_unwind;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use crossbeam::channel::bounded;
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::exit_code;
 use raftgrid_proto::groups::group_of;
@@ -26,6 +28,7 @@ use super::redaction::Redaction;
 use super::stage::{CODE_FOLDER, INPUTS_FOLDER, Program, Stage, Staged};
 use super::supervisor::{Ended, Supervisor};
 use super::task_data::{SetupError, os_error};
+use crate::checkpoints::member::Member;
 use crate::control_plane::control_plane_of;
 use crate::executor::{Exit, Input, LeaseId};
 use crate::files::home::Home;
@@ -155,6 +158,7 @@ impl<'a> Attempt<'a> {
             user.as_ref(),
         );
         let home = home.map_err(os_error("make a home folder"))?;
+        let log = self.log.clone();
         let stage = Stage {
             shared,
             lease,
@@ -162,20 +166,57 @@ impl<'a> Attempt<'a> {
             control,
             folder,
             home: &home,
+            log: &log,
             user: user.as_ref(),
             secrets: &secrets,
         };
-        let staged = stage.prepare(&mut |helper| self.run_helper(helper, &home, &secrets))?;
+        let (staged, mut member) =
+            stage.prepare(&mut |helper| self.run_helper(helper, &home, &secrets))?;
+        let folder = if member.is_some() { &staged.folder } else { folder };
         let files = TaskFiles { folder, uid: user.as_ref().map(|user| user.uid) };
         let leftovers = Leftovers::before_start(&files, &staged.folder);
-        let mut exit = self.start_and_wait(&staged);
+        let mut exit = match &mut member {
+            Some(member) => self.start_and_follow(&staged, member),
+            None => self.start_and_wait(&staged),
+        };
         if self.keep_note {
             gpus.keep();
         }
         if let Ok(exit) = &mut exit {
             self.finish(exit, &staged, &files, &leftovers);
         }
+        if let Some(member) =
+            member.filter(|_| exit.as_ref().is_ok_and(|exit| exit.complete && exit.code == 0))
+        {
+            member.clean();
+        }
         exit
+    }
+
+    /// Runs the program beside the member that stores its checkpoints.
+    fn start_and_follow(
+        &mut self,
+        staged: &Staged,
+        member: &mut Member<'_>,
+    ) -> Result<Exit, SetupError> {
+        let (ended, receiver) = bounded(1);
+        std::thread::scope(|scope| {
+            let follower = scope.spawn(move || member.follow(&receiver));
+            let ended = ended;
+            let exit = self.start_and_wait(staged)?;
+            // The receiver lives longer, unless its thread has panicked.
+            let _ = ended.send(exit.code == 0 && !self.is_stopped());
+            let is_stored = follower.join().unwrap_or_else(|panic| resume_unwind(panic));
+            if exit.code != 0 || is_stored {
+                return Ok(exit);
+            }
+            let reason = "it has ended, but not all members have stored their last files";
+            Ok(Exit { code: exit_code::CANCELLED, reason: reason.to_owned(), ..exit })
+        })
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.control.stopped() || self.shared.config.is_signalled.load(Ordering::SeqCst)
     }
 
     /// A secret that is missing makes the task wait, without using up a retry.
@@ -197,8 +238,7 @@ impl<'a> Attempt<'a> {
     ) {
         let spec = self.task.get_spec();
         let has_succeeded = exit.code == 0;
-        exit.complete =
-            !self.control.stopped() && !self.shared.config.is_signalled.load(Ordering::SeqCst);
+        exit.complete = !self.is_stopped();
         let outputs = Outputs {
             control_plane: &self.shared.control_plane,
             lease: self.lease,
@@ -235,9 +275,11 @@ impl<'a> Attempt<'a> {
         };
         if let Some(error) = error {
             *exit = Exit { complete: exit.complete && !self.control.stopped(), ..error.exit() };
-        } else if let Some(line) =
-            leftovers.describe(files, &staged.folder, &staged.context.outputs)
-        {
+            return;
+        }
+        let mut kept = staged.context.outputs.clone();
+        kept.extend(spec.checkpoints.as_ref().map(|checkpoints| checkpoints.path.clone()));
+        if let Some(line) = leftovers.describe(files, &staged.folder, &kept) {
             self.log.append(self.redaction.apply(&line).as_bytes());
         }
     }

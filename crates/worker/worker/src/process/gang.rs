@@ -16,6 +16,13 @@ pub(crate) struct Place {
     pub(crate) generation: u64,
 }
 
+impl Place {
+    /// The place of a task without a gang.
+    pub(crate) fn alone() -> Self {
+        Self { world_size: 1, master_address: "127.0.0.1".to_owned(), ..Self::default() }
+    }
+}
+
 /// Adds RANK, WORLD_SIZE, MASTER_ADDR, MASTER_PORT, LOCAL_RANK, NODE_RANK and GROUP_RANK. Each
 /// member is the only process on its node, so LOCAL_RANK is 0.
 pub(crate) fn add(variables: &mut Variables, place: &Place) {

@@ -22,10 +22,14 @@ use super::gang::{self, Place};
 use super::helper::{Pin, Run};
 use super::island;
 use super::task_data::{PythonWorkload, SetupError, Workload, os_error, plan, script_path};
+use crate::checkpoints::attempt::CheckpointAttempt;
+use crate::checkpoints::folder::CheckpointFolder;
+use crate::checkpoints::member::Member;
 use crate::control_plane::{ControlPlane, control_plane_of};
 use crate::executor::LeaseId;
 use crate::files::home::{self, Home};
 use crate::files::inputs::{Input, InputRequest};
+use crate::files::logs::AttemptLog;
 use crate::files::packages::{self, Project};
 use crate::files::venvs::Venv;
 use crate::holder::Holder;
@@ -82,14 +86,24 @@ pub(crate) struct Stage<'a> {
     pub(crate) control: &'a Control,
     pub(crate) folder: &'a Path,
     pub(crate) home: &'a Home,
+    pub(crate) log: &'a AttemptLog,
     pub(crate) user: Option<&'a TaskUser>,
     /// Values by name.
     pub(crate) secrets: &'a Variables,
 }
 
-impl Stage<'_> {
-    /// Prepares the attempt. `run` executes helper programs.
-    pub(crate) fn prepare(&self, run: Run<'_>) -> Result<Staged, SetupError> {
+/// The code of a task on this machine.
+struct Code<'a> {
+    /// The interpreter.
+    python: String,
+    /// The folder with the job's files, if it has any.
+    bundle: Option<&'a Path>,
+}
+
+impl<'a> Stage<'a> {
+    /// Prepares the attempt. `run` executes helper programs. An attempt with a checkpoint folder
+    /// also gets the member that follows it.
+    pub(crate) fn prepare(&self, run: Run<'_>) -> Result<(Staged, Option<Member<'a>>), SetupError> {
         let Self { shared, lease, task, control, folder, .. } = *self;
         let plan = plan(task.get_task_type(), task.get_task_data())?;
         let control_plane = control_plane_of(&shared.control_plane, lease);
@@ -106,35 +120,38 @@ impl Stage<'_> {
             |key: &str, value: &str| control.retry(|| shared.control_plane.pin(lease, key, value));
         let venv = self.venv(bundle, &digest, &pin, run)?;
         let inputs = self.fetch_inputs(&inputs)?;
-        let container = self.container(&plan, &inputs, &pin, run)?;
+        let mut container = self.container(&plan, &inputs, &pin, run)?;
+        let member = self.join_checkpoints(&plan, control_plane.as_ref())?;
+        let workspace = member.as_ref().map(|member| member.folder.working_folder());
+        if let (Some(container), Some(workspace)) = (&mut container, &workspace) {
+            container.mounts.push(Mount::same(workspace, true));
+        }
+        let bundle = bundle.map(|own| workspace.as_deref().unwrap_or(own));
 
-        let of_worker = shared.variables(self.home, self.user);
-        let (mut variables, python) = match (&container, &venv) {
-            (Some(_), _) => (self.variables_in_container(of_worker.clone()), "python3".to_owned()),
-            (None, Some(venv)) => (of_worker.clone(), venv.python()),
-            (None, None) => (of_worker.clone(), shared.config.python.clone()),
-        };
+        let (mut variables, python) = self.environment(container.is_some(), venv.as_ref());
+        let code = Code { python, bundle };
         let (mut program, stdin) =
-            self.program(&plan, job.as_ref(), python.clone(), bundle, &mut variables)?;
+            self.program(&plan, job.as_ref(), &code, member.as_ref(), &mut variables)?;
         if venv.is_some() {
-            environment::activate(&mut variables, Path::new(&python));
+            environment::activate(&mut variables, Path::new(&code.python));
         }
         let context = Arc::new(context(shared, lease, task, job.as_ref(), &plan, self.user));
         let token = crate::random::random_token();
         self.add_variables(&mut variables, &plan, job.as_ref());
         add_raftgrid_variables(&mut variables, shared, &context, &token, digest.clone(), folder);
-        let folder = bundle.unwrap_or(folder).to_owned();
+        if let (Some(member), Program::Exec(argv)) = (&member, &mut program) {
+            argv.extend(member.folder.resume_args(&task.get_spec().get_checkpoints().resume_args));
+            let checkpoint = member.folder.checkpoint().unwrap_or_default();
+            variables.insert("RAFTGRID_CHECKPOINT".to_owned(), checkpoint);
+        }
+        let folder = workspace.as_deref().or(bundle).unwrap_or(folder).to_owned();
         if let (Some(container), Program::Exec(argv)) = (&container, &mut program) {
-            let file = self.home.variables_file();
-            container::write_variables(&file, &variables, self.user)
-                .map_err(os_error("write the task's variables"))?;
-            *argv = container.argv(std::mem::take(argv), &folder, &file, self.user);
-            let is_privileged = container.engine == Engine::Podman;
-            variables = if is_privileged { environment::inherited(&[]) } else { of_worker };
+            self.enter_container(container, &folder, argv, &mut variables)?;
         }
         shared.table.insert(token, context.clone());
         let is_python = plan.python().is_some() && container.is_none();
-        Ok(Staged {
+        let _venv = venv;
+        let staged = Staged {
             program,
             variables,
             folder,
@@ -143,8 +160,59 @@ impl Stage<'_> {
             is_python,
             inputs,
             container,
-            _venv: venv,
-        })
+            _venv,
+        };
+        Ok((staged, member))
+    }
+
+    /// Returns the variables that the task starts from, and its interpreter.
+    fn environment(&self, has_image: bool, venv: Option<&Venv>) -> (Variables, String) {
+        let of_worker = self.shared.variables(self.home, self.user);
+        if has_image {
+            return (self.variables_in_container(of_worker), "python3".to_owned());
+        }
+        (of_worker, venv.map_or_else(|| self.shared.config.python.clone(), Venv::python))
+    }
+
+    /// Replaces the command and the variables with those of the engine.
+    fn enter_container(
+        &self,
+        container: &Container,
+        folder: &Path,
+        argv: &mut Vec<String>,
+        variables: &mut Variables,
+    ) -> Result<(), SetupError> {
+        let file = self.home.variables_file();
+        container::write_variables(&file, variables, self.user)
+            .map_err(os_error("write the task's variables"))?;
+        *argv = container.argv(std::mem::take(argv), folder, &file, self.user);
+        *variables = match container.engine {
+            Engine::Podman => environment::inherited(&[]),
+            Engine::Apptainer => self.shared.variables(self.home, self.user),
+        };
+        Ok(())
+    }
+
+    /// Restores the checkpoint folder, if the task has one, and waits for the other members. It
+    /// comes after all other preparations, so that their programs start at the same time.
+    fn join_checkpoints(
+        &self,
+        plan: &Workload,
+        control_plane: &dyn ControlPlane,
+    ) -> Result<Option<Member<'a>>, SetupError> {
+        let Self { shared, lease, task, control, log, user, .. } = *self;
+        if !task.get_spec().has_checkpoints() {
+            return Ok(None);
+        }
+        let nodes = place_of(task).map_or(1, |place| place.world_size);
+        let ranks = match plan {
+            Workload::Torchrun(torchrun) => Some(torchrun.nproc_per_node.saturating_mul(nodes)),
+            _ => None,
+        };
+        let attempt = CheckpointAttempt { shared, lease, task, control, log, user };
+        let copy_code = |target: &Path| self.fetch_bundle(control_plane, target).map(drop);
+        let folder = CheckpointFolder::prepare(attempt, ranks, &copy_code)?;
+        Member::join(attempt, folder).map(Some)
     }
 
     /// Copies the task's code into the folder `code`. Returns its digest, or "" if it has none.
@@ -192,10 +260,11 @@ impl Stage<'_> {
         &self,
         plan: &Workload,
         job: Option<&Job>,
-        python: String,
-        bundle: Option<&Path>,
+        code: &Code<'_>,
+        member: Option<&Member<'_>>,
         variables: &mut Variables,
     ) -> Result<(Program, Option<String>), SetupError> {
+        let bundle = code.bundle;
         let config = &self.shared.config;
         let spec = self.task.get_spec();
         let processes = match plan {
@@ -219,7 +288,7 @@ impl Stage<'_> {
         add_task_variables(variables, spec, &script.env);
         let python_path = if spec.image.is_empty() { config.python_path.as_str() } else { "" };
         add_python(variables, bundle.map(Path::to_string_lossy).as_deref(), python_path);
-        let argv = python_argv(python, script, bundle, self.folder)?;
+        let argv = python_argv(code.python.clone(), script, bundle, self.folder)?;
         let argv = match plan {
             Workload::Torchrun(torchrun) => {
                 let mut torchrun = torchrun.clone();
@@ -227,11 +296,11 @@ impl Stage<'_> {
                     torchrun.local_addr.clone_from(&config.address);
                 }
                 gang::add_interface(variables, &torchrun.local_addr);
-                torchrun.argv(
-                    argv,
-                    place_of(self.task).map_or(1, |place| place.world_size),
-                    &rendezvous_id(self.task),
-                )
+                let place = place_of(self.task).unwrap_or_else(Place::alone);
+                match member {
+                    Some(member) => torchrun.argv_with_fixed_ranks(argv, &place, member.port()),
+                    None => torchrun.argv(argv, place.world_size, &rendezvous_id(self.task)),
+                }
             }
             _ => island::prepare(argv, variables, processes),
         };
@@ -282,11 +351,11 @@ impl Stage<'_> {
         }
     }
 
-    fn resolve_inputs<'a>(
-        &'a self,
-        plan: &'a Workload,
-        control_plane: &'a dyn ControlPlane,
-    ) -> Result<Vec<ResolvedInput<'a>>, SetupError> {
+    fn resolve_inputs<'b>(
+        &'b self,
+        plan: &'b Workload,
+        control_plane: &'b dyn ControlPlane,
+    ) -> Result<Vec<ResolvedInput<'b>>, SetupError> {
         let mut inputs = Vec::new();
         for (name, artifact) in plan.inputs() {
             let pinned = self.task.pinned_inputs.iter().find(|pinned| pinned.key == *artifact);

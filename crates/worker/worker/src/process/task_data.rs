@@ -8,6 +8,7 @@ use raftgrid_proto::limits::MATMUL_N_MAX;
 use raftgrid_proto::task_types::TASK_TYPES;
 use serde::Deserialize;
 
+use super::gang::Place;
 use crate::executor::Exit;
 use crate::limits::INPUTS_MAX;
 
@@ -143,6 +144,30 @@ impl TorchrunWorkload {
         // package is only on the path, not installed.
         let module = ["-m", "raftgrid.torchrun"].map(str::to_owned);
         python.next().into_iter().chain(module).chain(options).chain(python).collect()
+    }
+
+    /// Returns the command line for a task with a checkpoint folder. Each node gets its rank in the
+    /// gang, and torchrun restarts nothing by itself, because that would skip the restore.
+    pub(crate) fn argv_with_fixed_ranks(
+        &self,
+        mut python: Vec<String>,
+        place: &Place,
+        port: u16,
+    ) -> Vec<String> {
+        let torchrun = [
+            "-m".to_owned(),
+            "torch.distributed.run".to_owned(),
+            format!("--nnodes={}", place.world_size),
+            format!("--nproc-per-node={}", self.nproc_per_node),
+            format!("--node-rank={}", place.rank),
+            format!("--master-addr={}", place.master_address),
+            format!("--master-port={port}"),
+            "--max-restarts=0".to_owned(),
+            // Otherwise torchrun takes a script's --r for an abbreviation of its own options.
+            "--".to_owned(),
+        ];
+        python.splice(1..1, torchrun);
+        python
     }
 }
 

@@ -1,0 +1,86 @@
+//! Downloads a snapshot of a checkpoint folder: for the next attempt, or as the input of a task.
+
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use raftgrid_base::hex;
+use raftgrid_checkpoints::core::manifest::{Chunk, Manifest};
+use raftgrid_checkpoints::files::restore::Restore;
+use raftgrid_checkpoints::limits::CHUNK_BYTES;
+use raftgrid_proto::exit_code;
+
+use super::disk;
+use crate::control_plane::{ControlPlane, ControlPlaneError};
+use crate::limits::CHUNK_TRANSFERS;
+use crate::machine::task_user::{TaskUser, act_as};
+use crate::parallel;
+use crate::process::control::Control;
+use crate::process::task_data::{SetupError, os_error};
+
+pub(crate) struct SnapshotDownload<'a> {
+    /// That of the attempt.
+    pub(crate) control_plane: &'a dyn ControlPlane,
+    pub(crate) control: &'a Control,
+    /// The files are written with the rights of this user.
+    pub(crate) user: Option<&'a TaskUser>,
+}
+
+impl SnapshotDownload<'_> {
+    pub(crate) fn manifest(&self, artifact: &str) -> Result<Manifest, SetupError> {
+        let (bytes, _) = self.fetch(artifact)?;
+        let invalid =
+            |error| SetupError::new(exit_code::DATA, format!("artifact {artifact}: {error}"));
+        Manifest::parse(&bytes).map_err(invalid)
+    }
+
+    /// Makes `root` equal to the snapshot. Calls `make_room` with the bytes that it downloads.
+    pub(crate) fn restore(
+        &self,
+        manifest: &Manifest,
+        root: &Path,
+        make_room: &dyn Fn(u64),
+    ) -> Result<(), SetupError> {
+        let failed = os_error("restore the checkpoints");
+        let restore = Restore { root, manifest };
+        let missing = act_as(self.user, || restore.prepare()).map_err(&failed)?;
+        let sizes = missing.iter().filter_map(|(_, stored)| stored.entry.file_bytes());
+        let bytes = sizes.fold(0, u64::saturating_add);
+        make_room(bytes);
+        if !disk::fits(root.parent().unwrap_or(root), bytes) {
+            let why = format!("the disk of {} has no room for {bytes} bytes", root.display());
+            return Err(SetupError::new(exit_code::TRY_AGAIN, why));
+        }
+        for (path, stored) in missing {
+            let file = act_as(self.user, || restore.create(path)).map_err(&failed)?;
+            let chunks: Vec<(u64, &Chunk)> = (0..).zip(&stored.chunks).collect();
+            parallel::try_map(&chunks, CHUNK_TRANSFERS, |(index, chunk)| {
+                let bytes = self.chunk(chunk)?;
+                let written = file.write_all_at(&bytes, index * CHUNK_BYTES);
+                written.map_err(os_error("restore the checkpoints"))
+            })?;
+        }
+        act_as(self.user, || restore.finish()).map_err(failed)
+    }
+
+    fn chunk(&self, chunk: &Chunk) -> Result<Vec<u8>, SetupError> {
+        let id = chunk.artifact_id;
+        let (bytes, digest) = self.fetch(&id.to_string())?;
+        if hex::encode(&digest) != chunk.sha256 {
+            let why = format!("artifact {id} is not the chunk that its snapshot names");
+            return Err(SetupError::new(exit_code::DATA, why));
+        }
+        Ok(bytes)
+    }
+
+    /// Returns the bytes of an artifact, and their SHA-256.
+    fn fetch(&self, artifact: &str) -> Result<(Vec<u8>, Vec<u8>), SetupError> {
+        self.control.retry(|| {
+            if self.control.stopped() {
+                return Err(ControlPlaneError::Unavailable("the task was stopped".to_owned()));
+            }
+            let mut bytes = Vec::new();
+            let digest = self.control_plane.get_artifact(artifact, &mut bytes)?;
+            Ok((bytes, digest))
+        })
+    }
+}
