@@ -25,6 +25,7 @@ use raftgrid_commands::data::secret::{self, Secret};
 use raftgrid_commands::global_options::Global;
 use raftgrid_commands::job::flower::{self, Flower};
 use raftgrid_commands::job::schedule::{self, Schedule};
+use raftgrid_commands::job::torchrun::{self, Torchrun};
 use raftgrid_commands::job::train::{self, Train};
 use raftgrid_commands::job::{self, Job};
 use raftgrid_commands::local::demo::{self, Demo};
@@ -54,6 +55,8 @@ pub(crate) enum Command {
     Dev(Dev),
     /// Train a model: upload a script with its folder and run it in rounds
     Train(Train),
+    /// Run a script for torchrun as it is; its checkpoints outlive its machines
+    Torchrun(Torchrun),
     /// Flower apps, as they are: run
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Flower(Flower),
@@ -138,6 +141,7 @@ impl Command {
         match self {
             // These create their object. A refusal is about another one, such as a queue.
             Self::Train(_)
+            | Self::Torchrun(_)
             | Self::Flower(_)
             | Self::Job(Job::Submit { .. })
             | Self::Task(Task::Run { .. }) => {
@@ -173,6 +177,7 @@ impl Command {
         match self {
             Self::Dev(command) => dev::run(context, command),
             Self::Train(args) => train::run(context, &args),
+            Self::Torchrun(args) => torchrun::run(context, &args),
             Self::Flower(command) => flower::run(context, command),
             Self::Job(command) => job::run(context, command),
             Self::Task(command) => task::run(context, command),

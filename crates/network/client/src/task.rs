@@ -25,10 +25,15 @@ impl Client {
     }
 
     pub fn get_task(&self, task_id: &str) -> Result<Task, ClientError> {
+        Ok(self.describe_task(task_id)?.take_task())
+    }
+
+    /// Returns a task with the status of its checkpoint folder.
+    pub fn describe_task(&self, task_id: &str) -> Result<GetTaskResponse, ClientError> {
         let request = GetTaskRequest { task_id: task_id.to_owned(), ..Default::default() };
-        let mut response = self.call(&GET_TASK, &request, self.config().timeout)?;
+        let response = self.call(&GET_TASK, &request, self.config().timeout)?;
         if response.get_found() {
-            Ok(response.take_task())
+            Ok(response)
         } else {
             Err(ClientError::NotFound(format!("task {task_id} does not exist")))
         }

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
 use raftgrid_proto::task_types::TRAINING;
 use raftgrid_proto::v1::{
-    ArraySpec, DagEdge, DagTask, Dependency, GangSpec, JobSpec, Label, Schedule, SweepParameter,
-    TaskSpec, TrainSpec,
+    ArraySpec, CheckpointSpec, DagEdge, DagTask, Dependency, GangSpec, JobSpec, Label, Schedule,
+    SweepParameter, TaskSpec, TrainSpec,
 };
 use raftgrid_terminal::failure::{Failure, Result};
 use serde::Serialize;
@@ -280,6 +280,7 @@ impl Scripts<'_> {
 
 fn task_spec(task: keys::Task, scripts: &mut Scripts<'_>) -> Result<TaskSpec> {
     let mut spec = TaskSpec {
+        checkpoints: checkpoints(&task)?.into(),
         priority: task.priority,
         max_retries: task.max_retries.unwrap_or_default(),
         retries_given: task.max_retries.is_some(),
@@ -332,6 +333,22 @@ fn task_spec(task: keys::Task, scripts: &mut Scripts<'_>) -> Result<TaskSpec> {
     spec.depends_on =
         task.depends_on.into_iter().map(keys::Dependency::into_parts).map(dependency).collect();
     Ok(spec)
+}
+
+fn checkpoints(task: &keys::Task) -> Result<Option<CheckpointSpec>> {
+    let rules = CheckpointSpec {
+        resume_args: task.resume_args.clone().into(),
+        marker: task.checkpoint_marker.clone(),
+        pattern: task.checkpoint_pattern.clone(),
+        quiet_ms: task.checkpoint_quiet.0,
+        resizable: task.resizable,
+        ..CheckpointSpec::default()
+    };
+    match &task.checkpoints {
+        Some(path) => Ok(Some(CheckpointSpec { path: path.clone(), ..rules })),
+        None if rules == CheckpointSpec::default() => Ok(None),
+        None => Err(Failure::usage("task.checkpoints is missing", "checkpoints = \"out\"")),
+    }
 }
 
 fn trainer_data(train: &keys::Train) -> Json {

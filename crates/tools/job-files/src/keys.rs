@@ -58,6 +58,12 @@ pub(crate) struct Task {
     pub(crate) requirements: Option<Requirements>,
     pub(crate) outputs: Vec<String>,
     pub(crate) optional_outputs: Vec<String>,
+    pub(crate) checkpoints: Option<String>,
+    pub(crate) resume_args: Vec<String>,
+    pub(crate) checkpoint_marker: String,
+    pub(crate) checkpoint_pattern: String,
+    pub(crate) checkpoint_quiet: Milliseconds,
+    pub(crate) resizable: bool,
     pub(crate) on_disconnect: String,
     pub(crate) depends_on: Vec<Dependency>,
 }

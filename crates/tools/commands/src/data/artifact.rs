@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use raftgrid_base::hex;
 use raftgrid_client::{Client, ClientError, Upload};
+use raftgrid_proto::checkpoints::{CHUNK_KIND, SNAPSHOT_KIND};
 use raftgrid_proto::v1::{
     ArtifactInfo, ArtifactUsage, Job, ListArtifactsRequest, StatArtifactRequest,
 };
@@ -16,7 +17,7 @@ use raftgrid_terminal::output::{Progress, thousands};
 use serde_json::{Value, json};
 use structopt::StructOpt;
 
-use super::local_file;
+use super::{local_file, snapshot};
 use crate::context::Context;
 
 /// Artifacts of one call.
@@ -52,7 +53,7 @@ pub enum Artifact {
     Get {
         #[structopt(flatten)]
         artifact: Reference,
-        /// File to write
+        /// File to write; for checkpoints, a new folder
         #[structopt(parse(from_os_str), value_name = "FILE")]
         file: PathBuf,
     },
@@ -123,7 +124,10 @@ pub fn run(context: &Context, command: Artifact) -> Result<()> {
         Artifact::Tag { artifact, name, keep } => {
             tag(context, &client, &artifact.artifact, &name, keep.keep)
         }
-        Artifact::Get { artifact, file } => get(context, &client, &artifact.artifact, &file),
+        Artifact::Get { artifact, file } => match snapshot::find(&client, &artifact.artifact)? {
+            Some(id) => snapshot::get(context, &client, &id, &file),
+            None => get(context, &client, &artifact.artifact, &file),
+        },
         Artifact::Ls { usage: true, .. } => usage(context, &client),
         Artifact::Ls { name, all, usage: false } => ls(context, &client, name.as_deref(), all),
         Artifact::Describe(reference) => describe(context, &client, &reference.artifact),
@@ -176,6 +180,9 @@ fn newest_models(jobs: &[Job]) -> BTreeMap<String, String> {
 
 /// Whether users look for this artifact. Also sets the name of a job's newest model.
 fn is_for_users(info: &mut ArtifactInfo, models: &BTreeMap<String, String>) -> bool {
+    if info.kind == CHUNK_KIND {
+        return false;
+    }
     if !info.get_versions().is_empty() {
         return true;
     }
@@ -214,7 +221,7 @@ fn describe(context: &Context, client: &Client, artifact: &str) -> Result<()> {
         ));
     }
     let info = answer.get_artifact();
-    let pairs = vec![
+    let mut pairs = vec![
         ("id", info.get_artifact_id().to_owned()),
         ("names", names(info).join(", ")),
         ("kind", info.get_kind().to_owned()),
@@ -225,7 +232,11 @@ fn describe(context: &Context, client: &Client, artifact: &str) -> Result<()> {
         ("uploaded by", info.get_principal().to_owned()),
         ("value of key", info.get_key().to_owned()),
     ];
-    context.output.show_one(pairs, &info_json(info));
+    let mut json = info_json(info);
+    if info.kind == SNAPSHOT_KIND {
+        snapshot::describe(client, &info.artifact_id, &mut pairs, &mut json)?;
+    }
+    context.output.show_one(pairs, &json);
     Ok(())
 }
 

@@ -5,3 +5,4 @@ pub mod kv;
 pub(crate) mod kv_import;
 pub(crate) mod local_file;
 pub mod secret;
+mod snapshot;

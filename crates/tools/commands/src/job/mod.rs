@@ -18,6 +18,7 @@ pub(crate) mod rounds;
 pub mod schedule;
 pub mod spikes;
 pub mod submit;
+pub mod torchrun;
 pub mod train;
 pub(crate) mod upload;
 pub(crate) mod waiting;
@@ -33,7 +34,7 @@ use structopt::StructOpt;
 
 use crate::context::Context;
 use crate::task::brief::brief;
-use crate::task::task_table;
+use crate::task::{checkpoints, task_table};
 
 #[derive(Debug, StructOpt)]
 #[allow(clippy::large_enum_variant, reason = "a process has one command")]
@@ -63,7 +64,7 @@ pub enum Job {
     Retry(Name),
     /// Run an ended job again, as a new job with the same files
     Rerun(rerun::Rerun),
-    /// Continue a paused job, a training that has ended, or a pipeline at its failed steps
+    /// Continue a paused job, a training, a job with checkpoints, or a failed pipeline
     Resume(resume::Resume),
     /// Complete a training now, with its newest model
     Stop(Name),
@@ -276,12 +277,38 @@ fn ended_by(job: &JobMessage) -> String {
     )
 }
 
+fn training_lines(job: &JobMessage) -> Vec<(&'static str, String)> {
+    let train = job.get_spec().get_train();
+    let stopped = if job.stopped && !job.pins_shards { ", then stopped" } else { "" };
+    vec![
+        ("rounds", round_count::with_limit(job.rounds_committed, " of ", train.rounds) + stopped),
+        ("kept rounds", ranges(job.get_kept_rounds())),
+        ("shards", train.get_shards().to_string()),
+        ("rules", round_rules::text(train)),
+        ("ended by", ended_by(job)),
+        ("last round", round_times::text(job.last_round_times.as_ref(), 1)),
+        ("mean round", round_times::text(job.total_round_times.as_ref(), own_rounds(job))),
+        ("metrics", rounds::metrics_text(job.get_metrics_json())),
+        ("machines", job.platform_difference.clone()),
+        ("nondeterministic", job.nondeterministic_operation.clone()),
+        ("quarantined", job.get_quarantined_nodes().join(", ")),
+        (
+            "model",
+            format!(
+                "version {}, SHA-256 {}",
+                job.get_model_version(),
+                hex::encode(job.get_model_digest())
+            ),
+        ),
+    ]
+}
+
 fn show(context: &Context, response: &GetJobResponse, waits: String) {
     let job = response.get_job();
     let mut json = job_json(job);
     json["waits"] = waits.as_str().into();
+    json["checkpoints"] = checkpoints::json(response.checkpoints.as_ref());
     json["tasks"] = Value::Array(response.get_tasks().iter().map(task_table::json).collect());
-    let train = job.get_spec().get_train();
     let mut pairs = vec![
         ("job", job.get_job_id().to_owned()),
         ("type", job.get_spec().get_field_type().to_owned()),
@@ -292,32 +319,9 @@ fn show(context: &Context, response: &GetJobResponse, waits: String) {
         ("finished", ago(job.get_finished_at_ms() / 1_000)),
     ];
     if job.get_spec().has_train() {
-        let stopped = if job.stopped && !job.pins_shards { ", then stopped" } else { "" };
-        pairs.extend([
-            (
-                "rounds",
-                round_count::with_limit(job.rounds_committed, " of ", train.rounds) + stopped,
-            ),
-            ("kept rounds", ranges(job.get_kept_rounds())),
-            ("shards", train.get_shards().to_string()),
-            ("rules", round_rules::text(train)),
-            ("ended by", ended_by(job)),
-            ("last round", round_times::text(job.last_round_times.as_ref(), 1)),
-            ("mean round", round_times::text(job.total_round_times.as_ref(), own_rounds(job))),
-            ("metrics", rounds::metrics_text(job.get_metrics_json())),
-            ("machines", job.platform_difference.clone()),
-            ("nondeterministic", job.nondeterministic_operation.clone()),
-            ("quarantined", job.get_quarantined_nodes().join(", ")),
-            (
-                "model",
-                format!(
-                    "version {}, SHA-256 {}",
-                    job.get_model_version(),
-                    hex::encode(job.get_model_digest())
-                ),
-            ),
-        ]);
+        pairs.extend(training_lines(job));
     }
+    pairs.extend(checkpoints::lines(response.checkpoints.as_ref()));
     if let Some(counts) = job.elements.as_ref() {
         let waiting = counts.get_waiting();
         let running = counts.get_running();

@@ -15,6 +15,7 @@ use structopt::StructOpt;
 use super::upload::{upload, upload_inputs};
 use super::{job_json, rounds, train};
 use crate::context::Context;
+use crate::task::checkpoints::CheckpointRules;
 use crate::task::resources::Resources;
 
 /// Time between two requests while the old tasks end.
@@ -45,11 +46,13 @@ pub struct Resume {
     )]
     pub platform: Option<String>,
     #[structopt(flatten)]
+    pub checkpoints: CheckpointRules,
+    #[structopt(flatten)]
     pub resources: Resources,
     /// Print a line for each round until the job ends
     #[structopt(long)]
     pub watch: bool,
-    /// Arguments of the training's script [default: as before]
+    /// Arguments of the job's script [default: as before]
     #[structopt(last = true, value_name = "ARGUMENTS")]
     pub args: Vec<String>,
 }
@@ -90,9 +93,9 @@ fn ended_tasks(context: &Context, client: &Client, name: &str) -> Result<GetJobR
     let mut has_noted = false;
     loop {
         let answer = client.get_job(name)?;
-        if !answer.get_job().get_phase().is_over()
-            || answer.get_tasks().iter().all(rounds::has_ended)
-        {
+        let phase = answer.get_job().get_phase();
+        let is_halted = phase == JobPhase::JOB_PAUSED && answer.has_checkpoints();
+        if !(phase.is_over() || is_halted) || answer.get_tasks().iter().all(rounds::has_ended) {
             return Ok(answer);
         }
         if !std::mem::replace(&mut has_noted, true) {
@@ -102,6 +105,17 @@ fn ended_tasks(context: &Context, client: &Client, name: &str) -> Result<GetJobR
         }
         thread::sleep(POLL_INTERVAL);
     }
+}
+
+/// Refuses the flags that this kind of job can't follow.
+fn check_flags(args: &Resume, spec: &JobSpec, changes_its_tasks: bool) -> Result<()> {
+    let has_rounds = args.rounds.is_some() || args.from_round.is_some();
+    let has_checkpoints = spec.get_task().has_checkpoints();
+    if spec.has_train() || !(has_rounds || (changes_its_tasks && !has_checkpoints)) {
+        return Ok(());
+    }
+    let hint = if has_checkpoints { "without --rounds and --from-round" } else { "only --folder" };
+    Err(Failure::usage(format!("job {} is no training", args.name), hint))
 }
 
 /// Uploads the new code, if there is any.
@@ -121,13 +135,9 @@ fn changes(
     };
     let old_task = spec.get_task().clone();
     let mut data = json_or_text(&String::from_utf8_lossy(&spec.task_data));
-    let has_resources = args.resources.are_given();
+    let changes_task = args.resources.are_given() || args.checkpoints.are_given();
     let changes_data = !args.args.is_empty() || !args.inputs.is_empty();
-    if !spec.has_train()
-        && (args.rounds.is_some() || args.from_round.is_some() || changes_data || has_resources)
-    {
-        return Err(Failure::usage(format!("job {} is no training", args.name), "only --folder"));
-    }
+    check_flags(args, &spec, changes_task || changes_data)?;
     if let Some(folder) = &args.folder {
         let script = data["script"].as_str().map(|script| folder.join(script));
         if let Some(script) = script.as_ref().filter(|script| !script.is_file()) {
@@ -145,12 +155,14 @@ fn changes(
         spec = file.spec;
     }
     args.resources.put(spec.mut_task());
-    if *spec.get_task() != old_task && (args.folder.is_some() || has_resources) {
+    args.checkpoints.put(spec.mut_task())?;
+    if *spec.get_task() != old_task && (args.folder.is_some() || changes_task) {
         changes.set_task(spec.take_task());
     }
     if changes_data && data.is_object() {
         if !args.args.is_empty() {
-            data["args"] = args.args.clone().into();
+            let key = if spec.field_type == "command" { "argv" } else { "args" };
+            data[key] = args.args.clone().into();
         }
         for (file, artifact) in train::inputs(&args.inputs)? {
             if data["inputs"][file] == artifact {

@@ -197,7 +197,8 @@ pub(crate) fn verdict(job: &Job) -> Result<()> {
     let mut hint = format!("gridctl job describe {name}, and gridctl job logs {name}");
     let has_more =
         (1..job.get_spec().get_train().rounds).contains(&job.rounds_committed.max(job.first_round));
-    if has_more || job.get_spec().get_field_type() == "dag" {
+    let is_paused = job.get_phase() == JobPhase::JOB_PAUSED;
+    if has_more || is_paused || job.get_spec().get_field_type() == "dag" {
         hint += &format!("; to continue it: gridctl job resume {name}");
     } else if job.get_phase().is_over() {
         hint += &format!("; to run it again: gridctl job rerun {name}");
@@ -209,7 +210,7 @@ pub(crate) fn verdict(job: &Job) -> Result<()> {
 pub(crate) fn is_idle(answer: &GetJobResponse) -> bool {
     let job = answer.get_job();
     job.get_phase() == JobPhase::JOB_PAUSED
-        && job.get_spec().has_train()
+        && (job.get_spec().has_train() || answer.has_checkpoints())
         && answer.get_tasks().iter().all(has_ended)
 }
 

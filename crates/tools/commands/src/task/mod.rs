@@ -1,6 +1,7 @@
 //! `gridctl task`: single tasks.
 
 pub(crate) mod brief;
+pub mod checkpoints;
 mod measurement;
 pub mod placement;
 pub mod queue;
@@ -11,8 +12,8 @@ pub(crate) mod task_table;
 
 use raftgrid_client::Client;
 use raftgrid_proto::v1::{
-    ExplainTaskResponse, ListTasksRequest, RetryTaskRequest, Task as TaskMessage, TaskStatus,
-    TimelineEvent,
+    CheckpointStatus, ExplainTaskResponse, ListTasksRequest, RetryTaskRequest, Task as TaskMessage,
+    TaskStatus, TimelineEvent,
 };
 use raftgrid_rpc::methods::RETRY_TASK;
 use raftgrid_terminal::failure::{Failure, Result};
@@ -150,7 +151,8 @@ pub fn run(context: &Context, command: Task) -> Result<()> {
 
 fn describe(context: &Context, id: &str) -> Result<()> {
     let client = context.client()?;
-    let task = client.get_task(id)?;
+    let mut answer = client.describe_task(id)?;
+    let task = answer.take_task();
     let mut explanation = client.explain_task(id)?;
     if task.get_status() == TaskStatus::RUNNING && !task.get_job_id().is_empty() {
         let job = client.get_job(task.get_job_id()).unwrap_or_default();
@@ -158,15 +160,20 @@ fn describe(context: &Context, id: &str) -> Result<()> {
             explanation.mut_reasons().push(reason);
         }
     }
-    show(context, &task, Some(&explanation));
+    show(context, &task, answer.checkpoints.as_ref(), Some(&explanation));
     Ok(())
 }
 
 /// Prints a task. With an explanation, also why it waits and its timeline.
-fn show(context: &Context, task: &TaskMessage, explanation: Option<&ExplainTaskResponse>) {
+fn show(
+    context: &Context,
+    task: &TaskMessage,
+    snapshots: Option<&CheckpointStatus>,
+    explanation: Option<&ExplainTaskResponse>,
+) {
     let used =
         explanation.map_or(&task.measurement, |explanation| &explanation.measurement).as_ref();
-    let pairs = vec![
+    let mut pairs = vec![
         ("task", task.get_task_id().to_owned()),
         ("type", task.get_task_type().to_owned()),
         ("status", word(task.get_status(), "")),
@@ -184,7 +191,9 @@ fn show(context: &Context, task: &TaskMessage, explanation: Option<&ExplainTaskR
         ("failed", task.get_failure_reason().to_owned()),
         ("pending", task.get_pending_reason().to_owned()),
     ];
+    pairs.extend(checkpoints::lines(snapshots));
     let mut json = task_table::json(task);
+    json["checkpoints"] = checkpoints::json(snapshots);
     json["uses"] = measurement::json(used);
     if let (Some(explanation), Value::Object(fields)) = (explanation, &mut json) {
         fields.extend(explanation_json(explanation));

@@ -69,13 +69,13 @@ impl Placement {
     }
 }
 
-/// Reads the value of `--gang`.
-pub(crate) fn gang(text: &str) -> Result<GangSpec> {
+/// Reads the size of a gang from the value of `flag`.
+pub(crate) fn gang(flag: &str, text: &str) -> Result<GangSpec> {
     let number = |text: &str| {
         text.parse::<u32>().map_err(|_| {
             Failure::usage(
-                format!("invalid number \"{text}\" for --gang (example: 4)"),
-                "--gang 4, or --gang 2:4",
+                format!("invalid number \"{text}\" for {flag} (example: 4)"),
+                format!("{flag} 4, or {flag} 2:4"),
             )
         })
     };
@@ -89,10 +89,11 @@ mod tests {
 
     #[test]
     fn a_gang_has_a_least_and_a_greatest_number_of_members() {
-        let members = |text: &str| gang(text).ok().map(|gang| (gang.min_members, gang.max_members));
+        let members =
+            |text: &str| gang("--gang", text).ok().map(|gang| (gang.min_members, gang.max_members));
         assert_eq!(members("4"), Some((4, 4)));
         assert_eq!(members("2:4"), Some((2, 4)));
-        assert!(gang("four").is_err());
+        assert!(gang("--gang", "four").is_err());
         assert_eq!(Placement::default().put(TaskSpec::new()).expect("no flags"), TaskSpec::new());
     }
 }

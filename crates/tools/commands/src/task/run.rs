@@ -14,6 +14,7 @@ use raftgrid_terminal::output::{Output, ago, json_or_text};
 use serde_json::{Value, json};
 use structopt::StructOpt;
 
+use super::checkpoints::CheckpointFlags;
 use super::placement;
 use super::{print_log, show};
 use crate::context::Context;
@@ -38,6 +39,8 @@ pub struct Run {
     pub gang: Option<String>,
     #[structopt(flatten)]
     pub spec: SpecFlags,
+    #[structopt(flatten)]
+    pub checkpoints: CheckpointFlags,
     /// How often to run the task again if it fails
     #[structopt(long, default_value = "0", value_name = "N")]
     pub retries: u32,
@@ -86,7 +89,7 @@ pub fn run(context: &Context, args: &Run) -> Result<()> {
             }
             let task = wait(&client, &id)?;
             if !prints_log {
-                show(context, &task, None);
+                show(context, &task, None, None);
             }
             verdict(&task)
         }
@@ -123,6 +126,7 @@ impl Run {
         let mut spec =
             JobSpec { field_type: task_type.to_owned(), task_data, ..JobSpec::default() };
         spec.set_task(self.spec.put(task, folder)?);
+        self.checkpoints.put(spec.mut_task())?;
         let scripts = script.map(Path::to_owned).into_iter().collect();
         Ok(JobFile { spec, scripts, folder: folder.map(Path::to_owned), schedule: None })
     }
@@ -153,7 +157,7 @@ impl Run {
 
     fn submit(&self, context: &Context, client: &Client, mut spec: JobSpec) -> Result<Submitted> {
         if let Some(gang) = &self.gang {
-            spec.set_gang(placement::gang(gang)?);
+            spec.set_gang(placement::gang("--gang", gang)?);
             return self.submit_gang(context, client, spec);
         }
         let request = SubmitTaskRequest {
