@@ -105,10 +105,10 @@ def worker(tmp_path):
     """Returns a function that adds a worker to a cluster."""
     started = []
 
-    def start(grid, name, *flags, **variables):
+    def start(grid, name, *flags, folder=tmp_path, **variables):
         own = [
             "--dir",
-            tmp_path / name,
+            folder / name,
             "--node-id",
             name,
             "--endpoints",
