@@ -41,7 +41,7 @@ from .errors import (
 
 if TYPE_CHECKING:
     from . import schedule
-    from .checkpoint import Checkpoint
+    from .checkpoint import saving
     from .client import Client, JobHandle, local_cluster
     from .combine import Clipped, Mean, Median, TrimmedMean
     from .executor._executor import Executor
@@ -57,7 +57,6 @@ __version__ = "0.1.0"
 _MODULES = {
     "Adam": "optimizer",
     "AdamW": "optimizer",
-    "Checkpoint": "checkpoint",
     "Client": "client",
     "Clipped": "combine",
     "DiLoCo": "optimizer",
@@ -77,6 +76,7 @@ _MODULES = {
     "TrimmedMean": "combine",
     "init": "job",
     "local_cluster": "client",
+    "saving": "checkpoint",
     "schedule": "schedule",
     "shard_seed": "seeds",
 }
@@ -99,7 +99,6 @@ __all__ = [
     "AccessDenied",
     "Adam",
     "AdamW",
-    "Checkpoint",
     "Client",
     "Clipped",
     "DiLoCo",
@@ -130,6 +129,7 @@ __all__ = [
     "__version__",
     "init",
     "local_cluster",
+    "saving",
     "schedule",
     "shard_seed",
 ]

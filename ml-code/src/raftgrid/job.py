@@ -23,7 +23,6 @@ from ._trainer.replay_backend import ReplayBackend
 from ._trainer.reports import result_json
 from ._trainer.trainer import Trainer
 from ._trainer.workerd_backend import WorkerdBackend, parse_config
-from .checkpoint import Checkpoints, ClusterStore, FolderStore
 from .combine import Combination
 from .errors import RaftgridError, ScriptRefused
 from .kv import Keys
@@ -46,7 +45,6 @@ class Job:
         self._trainer = Trainer(backend)
         self._should_stop_asked_s = -math.inf
         self._should_stop = False
-        self._checkpoints: Optional[Checkpoints] = None
         self._assignment: Optional[Assignment] = None
         """The step that `rounds` has yielded last, until it ends."""
         self._last_round: Optional[int] = None
@@ -94,7 +92,7 @@ class Job:
 
     @property
     def is_private(self) -> bool:
-        """True if each step has secret random numbers, and `state` and `checkpoint` are refused.
+        """True if each step has secret random numbers, and `state` is refused.
         Without a cluster, RAFTGRID_PRIVATE=1 turns it on."""
         return self._trainer.is_private
 
@@ -149,25 +147,6 @@ class Job:
     def model_sha256(self) -> str:
         """SHA-256 of the model that was loaded last, in hexadecimal digits; "" before the first."""
         return self._trainer.model_sha256()
-
-    @property
-    def checkpoint(self) -> Checkpoints:
-        """Checkpoints of this task, for scripts with their own loop. See `raftgrid.checkpoint`.
-
-        Raises:
-            RaftgridError: the job is private.
-        """
-        if self.is_private:
-            raise RaftgridError(
-                "job.checkpoint stores its values in the cluster, and this job is private: "
-                "remove it, because a train job resumes by itself"
-            )
-        if self._checkpoints is None:
-            folder = Path(os.environ.get("RAFTGRID_CHECKPOINTS", "") or "checkpoints")
-            self._checkpoints = Checkpoints(
-                FolderStore(folder) if self.is_local else ClusterStore(self.task_id)
-            )
-        return self._checkpoints
 
     @property
     def kv(self) -> Keys:

@@ -4,12 +4,11 @@ import json
 import traceback
 
 import grpc
-import numpy as np
 import pytest
 from fake_cluster import Cluster, make_certificate
 from refusals import refuse
 
-from raftgrid import AccessDenied, LeaseLost, RaftgridError, checkpoint, export
+from raftgrid import AccessDenied, LeaseLost, RaftgridError, export
 from raftgrid._client import artifacts, control_plane
 from raftgrid._client.access_file import Access, find_access
 from raftgrid._client.control_plane import Client, client_from_environment
@@ -171,12 +170,6 @@ def test_probes_and_watches_use_keys_of_the_group(user, monkeypatch):
     keys.watch("k", 1.0)
     read = {user.read_keys.get(timeout=60) for _ in range(2)}
     assert read == {"groups/vision/raftgrid/probe", "groups/vision/k"}
-
-
-def test_a_checkpoint_skips_a_name_that_another_group_has(user):
-    # The first call reads the key, and the second one asks for the name.
-    user.refusals = [lambda context: None, refusal(grpc.StatusCode.PERMISSION_DENIED)]
-    assert checkpoint.Checkpoints(checkpoint.ClusterStore("job/main")).save({"w": np.zeros(1)}) == 2
 
 
 def test_export_uses_its_access_file(secure, tmp_path):

@@ -468,34 +468,6 @@ def test_deltas_and_mismatches_of_modules(torch):
         raftgrid.init().init_model(torch.nn.Linear(1, 1, dtype=torch.complex64))
 
 
-def test_a_module_and_its_optimizer_continue_from_a_checkpoint(torch, tmp_path, monkeypatch):
-    monkeypatch.setenv("RAFTGRID_CHECKPOINTS", str(tmp_path))
-
-    def steps(module, optimizer, numbers):
-        for number in numbers:
-            torch.manual_seed(number)
-            optimizer.zero_grad()
-            module(torch.randn(6, 3)).square().mean().backward()
-            optimizer.step()
-
-    def fresh(seed):
-        module = network(torch, seed)
-        return module, torch.optim.Adam(module.parameters(), lr=0.1)
-
-    whole, optimizer = fresh(1)
-    steps(whole, optimizer, range(6))
-    module, optimizer = fresh(1)
-    steps(module, optimizer, range(3))
-    raftgrid.init().checkpoint.save(module, {"optimizer": optimizer.state_dict(), "next": 3})
-    module, optimizer = fresh(2)
-    found = raftgrid.init().checkpoint.load(module)
-    assert found.params is module
-    optimizer.load_state_dict(found.state["optimizer"])
-    steps(module, optimizer, range(found.state["next"], 6))
-    for (name, expected), tensor in zip(whole.state_dict().items(), module.state_dict().values()):
-        assert torch.equal(expected, tensor), name
-
-
 def test_the_platform_fingerprint_has_the_imported_frameworks(monkeypatch):
     import json
     import types

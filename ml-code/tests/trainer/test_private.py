@@ -59,8 +59,6 @@ def test_a_private_job_uploads_no_state(monkeypatch):
     for options in ({"state": {"generator": 7}}, {"state": 0}):
         with pytest.raises(raftgrid.RaftgridError, match="this job is private: push without state"):
             step.push(MODEL, **options)
-    with pytest.raises(raftgrid.RaftgridError, match="this job is private"):
-        raftgrid.init().checkpoint.save(1, {"generator": 7})
 
 
 def test_a_cluster_gets_no_gradient_with_public_noise_of_opacus(monkeypatch):

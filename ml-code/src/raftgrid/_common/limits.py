@@ -1,11 +1,6 @@
 """Limits and times of this package. `_generated.wire_limits` has those that other processes
 check."""
 
-CHECKPOINT_ATTEMPTS_MAX = 100
-"""How often `save` tries again after another process has saved a newer version."""
-CHECKPOINTS_KEPT_MAX = 1_000
-"""Most versions of a checkpoint that a cluster keeps. They are listed in the value of one key."""
-
 UNARY_TIMEOUT_S = 10.0
 """Timeout of a short call to workerd."""
 STREAM_TIMEOUT_S = 60.0

@@ -158,6 +158,8 @@ class History:
             artifact = self._pinned.get(reference, reference)
             request = artifact_pb2.StatArtifactRequest(artifact=artifact)
             info = self._client.call(_ARTIFACTS, "Stat", request).artifact
+            if info.kind == "snapshot":
+                raise Refused(f"the input {name} is a checkpoint folder, which a replay can't get")
             is_tar = info.kind == "folder" or (info.kind == "output" and info.name.endswith(".tar"))
             if not is_tar or name.endswith(".tar"):
                 self._download(artifact, folder / name)

@@ -31,7 +31,6 @@ from .._client.control_plane import client_from_environment
 from .._common.limits import CALL_TIMEOUT_S, KEY_WATCH_S, RETRY_FIRST_S
 from .._common.services import Service
 from .._generated import kv_pb2
-from ..checkpoint import KIND
 from ..errors import RaftgridError
 from ..kv import Keys
 from ._limits import INLINE_BYTES_MAX, JOB_MESSAGES_MAX
@@ -69,7 +68,7 @@ class Mail:
         self._server_task = settings.server_task
 
     def _checkpoint_key(self, key: str) -> str:
-        # The cluster deletes only names without a slash. No real checkpoint has a colon.
+        # The cluster deletes only names without a slash.
         return f"checkpoint/{self._server_task}/flower:{key.replace('/', ':')}"
 
     def _find(self, key: str) -> Tuple[Keys, str]:
@@ -114,7 +113,7 @@ class Mail:
         name = _folder(self._task) + digest.hexdigest()[:32]
         if not artifacts.is_taken(self.client, name):
             # With this kind and name, the artifact is at the latest deleted with its task.
-            artifacts.put(self.client, name, data, KIND)
+            artifacts.put(self.client, name, data, "checkpoint")
         return {"artifact": name}
 
     def load(self, payload: Payload) -> bytes:
