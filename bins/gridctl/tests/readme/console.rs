@@ -28,7 +28,7 @@ const NOT_RUN: &[&str] = &[
     "aws ",
     "cd raftgrid",
     "gridctl flower run my-app",
-    "gridctl job submit resnet.toml",
+    "gridctl torchrun --nnodes 2 --nproc-per-node 8 ",
     "scp ",
     "ssh ",
     "torchrun ",
@@ -79,6 +79,7 @@ scenarios! {
     deploy: "docs/how-to/deploy.md",
     mirror_artifacts: "docs/how-to/mirror-artifacts.md",
     sites: "docs/how-to/train-across-sites.md",
+    torchrun: "docs/how-to/run-torchrun.md",
     upgrade: "docs/how-to/upgrade.md",
     secrets: "docs/how-to/use-secrets.md",
     etcd_api: "docs/reference/etcd-api.md",
@@ -247,6 +248,23 @@ fn torchft(session: &mut Session) {
     session.succeed("gridctl kv put lighthouses/example group-0");
     session.run("gridctl dev kill");
     session.run("gridctl kv get");
+}
+
+/// A plain script takes the place of the training. ml-code/tests/integrations has real ones.
+fn torchrun(session: &mut Session) {
+    session.start_cluster(1, 1);
+    let script = "import os\nif not os.path.exists('out'):\n    os.mkdir('out')\n\
+                  open('out/model.pt', 'a+').read()\n";
+    session.sandbox.write("train.py", script);
+    session.succeed("gridctl task run --id train --gang 1 --checkpoints out python train.py");
+    assert!(session.run("gridctl job describe").contains("model.pt in train/checkpoints@1"));
+    session.run("gridctl artifact ls");
+    session.run("gridctl artifact get");
+    assert!(session.sandbox.path("out/model.pt").is_file());
+    for _ in 0..2 {
+        session.run("gridctl job resume");
+        session.succeed("gridctl job wait train");
+    }
 }
 
 /// Runs one replica with the page's settings, and one worker.
