@@ -149,8 +149,8 @@ def test_a_program_that_does_not_resume_pauses_its_job_until_it_gets_the_argumen
     job.grid.run("job", "resume", job.name, "--resume-args", "{checkpoint}")
     job.attempt += 1
     assert job.ask(0, "load(sys.argv[2])") == "100"
-    job.run(0, "save('out/next.ckpt', 101)")
-    job.wait_for("next.ckpt")
+    job.run(0, "save('out/101.ckpt', 101)")
+    job.wait_for("101.ckpt")
 
 
 def test_a_file_that_is_overwritten_all_the_time_is_stored_whole(job):
@@ -302,6 +302,17 @@ def test_shared_storage_is_neither_restored_nor_cleaned(job, tmp_path):
     job.crash()
     assert job.ask(0, "sys.argv[2]") == f"{path}/1.ckpt"
     assert files(path) == ["1.ckpt", "2.ckpt"] and job.status()["notes"] == []
+
+
+def test_a_torn_save_on_shared_storage_gets_the_stored_files_back(job, tmp_path):
+    path = tmp_path / "shared"
+    job.start(*NEVER_QUIET, path=path)
+    job.run(0, f"save('{path}/last.ckpt', 1)")
+    job.wait_for("last.ckpt")
+    job.run(0, f"os.truncate('{path}/last.ckpt', 10); write('{path}/step-2/model.bin')")
+    job.crash()
+    assert job.ask(1, f"load('{path}/last.ckpt')") == "1"
+    assert files(path) == ["last.ckpt", "step-2/model.bin"]
 
 
 def test_a_folder_with_files_of_somebody_else_is_refused_once(job, tmp_path):

@@ -58,11 +58,12 @@ pub(super) fn get(context: &Context, client: &Client, id: &str, target: &Path) -
     let progress = Progress::bytes("downloading", context.output);
     let total_bytes = manifest.total_bytes();
     let mut done_bytes = 0;
-    let restored = Restore { root: &part, manifest: &manifest }.run(|chunk, file| {
-        done_bytes += append(client, chunk, file)?;
-        progress.set(done_bytes, total_bytes);
-        Ok::<(), ClientError>(())
-    });
+    let restored =
+        Restore { root: &part, manifest: &manifest, keeps_others: false }.run(|chunk, file| {
+            done_bytes += append(client, chunk, file)?;
+            progress.set(done_bytes, total_bytes);
+            Ok::<(), ClientError>(())
+        });
     progress.finish();
     restored?;
     let failed = |error| Failure::new(format!("failed to write {}: {error}", target.display()), "");

@@ -107,6 +107,11 @@ impl Coordinator {
         }
     }
 
+    /// Whether all programs have succeeded, and the current snapshot is their last one.
+    pub fn is_final(&self) -> bool {
+        self.is_final
+    }
+
     /// Call it when a member or the cluster can't store the snapshot. Another one is tried later.
     pub fn not_committed(&mut self, now_ms: u64, why: &str) -> Action {
         self.finish_order();
@@ -144,7 +149,8 @@ impl Coordinator {
 
     /// Orders the next snapshot, if one is due.
     fn watch(&mut self, now_ms: u64, reports: &[&Report]) -> Vec<Action> {
-        let first_interrupted = first_interrupted(reports);
+        let interruption = first_interruption(reports);
+        let first_interrupted = interruption.map(|(_, rank)| rank);
         let is_interrupted = first_interrupted.is_some();
         if is_interrupted && self.last_orders == 0 {
             // The reports of the other members may be older than the last save.
@@ -157,7 +163,10 @@ impl Coordinator {
             return Vec::new();
         }
         self.is_final = reports.iter().all(|report| report.program == Program::Succeeded);
-        let listings = distinct_listings(reports, reports.iter().map(|report| &report.listing));
+        let mut listings = distinct_listings(reports, reports.iter().map(|report| &report.listing));
+        if let Some((at_ns, _)) = interruption {
+            forget_quiet_after(at_ns, self.rules.quiet_ms, &mut listings);
+        }
         let draft = self.basis().draft(&listings, self.is_final);
         if draft.is_due {
             self.waiting_since_ms.get_or_insert(now_ms);
@@ -225,7 +234,8 @@ impl Coordinator {
             return self.warn_if_late(now_ms, why).into_iter().collect();
         }
         let has_resumed = reports.iter().any(|report| report.has_resumed);
-        if draft.has_new_checkpoint && self.must_resume && !has_resumed {
+        let has_saved = draft.has_new_checkpoint || draft.replaces_weights;
+        if has_saved && self.must_resume && !has_resumed {
             return vec![Action::Refuse(self.why_not_resumed())];
         }
         match completed(draft, &answers) {
@@ -251,12 +261,21 @@ impl Coordinator {
     }
 }
 
-fn first_interrupted(reports: &[&Report]) -> Option<u32> {
+/// Returns when the first program was interrupted, and its rank.
+fn first_interruption(reports: &[&Report]) -> Option<(i64, u32)> {
     let time_and_rank = |(rank, report): (u32, &&Report)| match report.program {
         Program::Interrupted(at_ns) => Some((at_ns, rank)),
         Program::Running | Program::Succeeded => None,
     };
-    (0..).zip(reports).filter_map(time_and_rank).min().map(|(_, rank)| rank)
+    (0..).zip(reports).filter_map(time_and_rank).min()
+}
+
+/// The other programs go on for a while after one has failed. They are quiet because they wait.
+fn forget_quiet_after(at_ns: i64, quiet_ms: u64, listings: &mut [Listing]) {
+    let quiet_ns = i64::try_from(quiet_ms.saturating_mul(1_000_000)).unwrap_or(i64::MAX);
+    for written in listings.iter_mut().flat_map(|listing| listing.written.values_mut()) {
+        written.signs.is_quiet &= written.entry.modified_ns.saturating_add(quiet_ns) <= at_ns;
+    }
 }
 
 /// Returns the entries of the snapshot when all members have uploaded their files.

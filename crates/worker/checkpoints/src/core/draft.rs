@@ -27,6 +27,8 @@ pub(super) struct Draft {
     new_saves: BTreeMap<Option<String>, Data>,
     /// One of these saves is a checkpoint.
     pub(super) has_new_checkpoint: bool,
+    /// One of them overwrites weights that the newest snapshot has.
+    pub(super) replaces_weights: bool,
     /// It is worth storing now.
     pub(super) is_due: bool,
     /// Why the newest checkpoint is left out.
@@ -61,6 +63,22 @@ impl Judged<'_> {
         self.is_new && self.verdict.is_ok()
     }
 
+    fn weights(&self) -> impl Iterator<Item = &Version> {
+        let weights = self.data.iter().filter(|(path, _)| paths::has_weights(path));
+        weights.map(|(_, version)| *version)
+    }
+
+    /// A file with the program's settings beside an old model is no progress.
+    fn is_progress(&self) -> bool {
+        let has_only_old_weights =
+            self.weights().next().is_some() && self.weights().all(|version| !version.is_new);
+        self.is_new_and_complete() && !has_only_old_weights
+    }
+
+    fn replaces_weights(&self) -> bool {
+        self.verdict.is_ok() && self.weights().any(|version| version.is_new && version.is_known)
+    }
+
     /// Whether its new files are so small that they can only name a checkpoint.
     fn has_only_pointers(&self) -> bool {
         let is_small = |version: &Version| version.entry.file_bytes() <= Some(POINTER_BYTES_MAX);
@@ -90,11 +108,15 @@ impl Basis<'_> {
         }
         draft.add_folders(&versions);
         draft.manifest.newest = self.newest(&checkpoints);
-        draft.has_new_checkpoint = checkpoints.iter().any(|it| it.is_new_and_complete());
+        draft.has_new_checkpoint = checkpoints.iter().any(|it| it.is_progress());
+        draft.replaces_weights = all.iter().any(Judged::replaces_weights);
         draft.obstacle = self.obstacle(&all, &checkpoints);
         draft.is_due = match is_final {
             true => !draft.manifest.entries.is_empty(),
-            false => draft.manifest.newest.is_some() && self.has_news(&all),
+            false => {
+                let has_checkpoint = draft.manifest.newest.is_some();
+                has_checkpoint && self.has_news(&all) && !may_point_ahead(&all, &checkpoints)
+            }
         };
         draft
     }
@@ -119,16 +141,20 @@ impl Basis<'_> {
         Judged { save, data, is_new, verdict }
     }
 
-    /// Returns the saves from which the program can resume. The loose files count only if it has
-    /// nothing else.
+    /// Returns the saves from which the program can resume. Those with weights come before others,
+    /// such as samples. Then the loose files count only if there is nothing else.
     fn checkpoints<'a>(&self, all: &'a [Judged<'a>]) -> Vec<&'a Judged<'a>> {
         let with_data = || all.iter().filter(|it| !it.data.is_empty());
         if self.rules.has_pattern() {
             let is_chosen = |top: &str| self.rules.matches_pattern(top);
             return with_data().filter(|it| it.save.top.is_some_and(is_chosen)).collect();
         }
-        let named: Vec<_> = with_data().filter(|it| it.save.top.is_some()).collect();
-        if named.is_empty() { with_data().collect() } else { named }
+        let rank = |it: &Judged<'_>| {
+            let is_known = it.save.format != Format::Unknown;
+            (is_known || it.weights().next().is_some(), it.save.top.is_some())
+        };
+        let best = with_data().map(rank).max();
+        with_data().filter(|it| Some(rank(it)) == best).collect()
     }
 
     /// Returns why a save must wait for the loose files. One of an unknown format may need them,
@@ -245,11 +271,36 @@ impl Draft {
 }
 
 /// Returns the newest checkpoint in a folder that nobody writes to, if its format proves that it is
-/// complete.
-pub fn newest_complete(listing: Listing, rules: &Rules) -> Option<String> {
+/// complete, and if the snapshot `given` has no newer one.
+pub fn newest_complete(listing: Listing, given: &Manifest, rules: &Rules) -> Option<String> {
     let nothing = Manifest::default();
     let basis = Basis { given: &nothing, stored: &nothing, rules };
-    basis.draft(&[listing], false).manifest.newest
+    let newest = basis.draft(std::slice::from_ref(&listing), false).manifest.newest?;
+    let all = paths::tree(&listing.written, &newest).map(|(_, written)| &written.entry);
+    let files = all.filter(|entry| entry.file_bytes().is_some());
+    let is_up_to_date = files.map(|entry| entry.modified_ns).max() >= given.newest_ns();
+    is_up_to_date.then_some(newest)
+}
+
+/// Whether a loose file or link such as `latest` may name a checkpoint that isn't complete yet.
+fn may_point_ahead(all: &[Judged<'_>], checkpoints: &[&Judged<'_>]) -> bool {
+    let named = || checkpoints.iter().filter(|it| it.save.top.is_some());
+    let complete_ns =
+        named().filter(|it| it.verdict.is_ok()).filter_map(|it| it.modified_ns()).max();
+    let ahead = named().filter(|it| it.verdict.is_err() && it.modified_ns() > complete_ns);
+    let begun = ahead.flat_map(|it| &it.data).filter(|(_, version)| version.is_new);
+    let Some(begun_ns) = begun.map(|(_, version)| version.entry.modified_ns).min() else {
+        return false;
+    };
+    let is_pointer = |path: &str, version: &Version| match version.entry.kind {
+        Kind::File { bytes } => bytes <= POINTER_BYTES_MAX && !paths::is_side_file(path),
+        Kind::Link { .. } => true,
+        Kind::Folder => false,
+    };
+    let mut loose = all.last().into_iter().flat_map(|loose| &loose.save.versions);
+    loose.any(|(path, version)| {
+        is_pointer(path, version) && !version.signs.is_open && version.entry.modified_ns > begun_ns
+    })
 }
 
 fn entries(data: &[(&str, &Version)]) -> Data {
@@ -265,7 +316,7 @@ fn series_with_data(all: &[Judged<'_>]) -> BTreeSet<Option<String>> {
 fn newest_loose_file<'a>(data: &[(&'a str, &Version)]) -> Option<(i64, &'a str)> {
     let key = |(path, version): &(&'a str, &Version)| {
         let is_large = version.entry.file_bytes() > Some(POINTER_BYTES_MAX);
-        (is_large, version.entry.modified_ns, *path)
+        ((paths::has_weights(path), is_large), version.entry.modified_ns, *path)
     };
     data.iter().map(key).max().map(|(_, at_ns, path)| (at_ns, path))
 }

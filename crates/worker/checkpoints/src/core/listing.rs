@@ -1,6 +1,7 @@
 //! What one member has changed in its folder, compared with the snapshot that it was given.
 
 use std::collections::BTreeMap;
+use std::ops::Not;
 
 use serde::{Deserialize, Serialize};
 
@@ -51,15 +52,20 @@ pub enum Content {
 #[serde(default)]
 pub struct Signs {
     /// A process has it open for writing.
+    #[serde(skip_serializing_if = "Not::not")]
     pub is_open: bool,
     /// It hasn't changed for the quiet time, while the program was running.
+    #[serde(skip_serializing_if = "Not::not")]
     pub is_quiet: bool,
     /// The program has written it to its end at least twice.
+    #[serde(skip_serializing_if = "Not::not")]
     pub is_rewritten: bool,
     /// It was there before the program started, but isn't from the snapshot.
+    #[serde(skip_serializing_if = "Not::not")]
     pub is_inherited: bool,
     pub content: Content,
     /// The state of a `Trainer` that names a best checkpoint.
+    #[serde(skip_serializing_if = "Not::not")]
     pub names_best: bool,
 }
 

@@ -54,13 +54,22 @@ impl Manifest {
     }
 
     fn is_inside(&self, path: &str) -> bool {
-        let Some(parent) = paths::parent(path) else { return true };
+        let Some(parent) = paths::parent(path) else {
+            let is_link = |root: &Stored| matches!(root.entry.kind, Kind::Link { .. });
+            return !self.entries.get(path).is_some_and(is_link);
+        };
         let is_plain = path.split('/').all(|part| !matches!(part, "" | "." | ".."));
         is_plain && self.entries.get(parent).is_some_and(|above| above.entry.kind == Kind::Folder)
     }
 
     pub fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("all keys are text")
+    }
+
+    /// Returns the mtime of the newest file of its newest checkpoint.
+    pub(super) fn newest_ns(&self) -> Option<i64> {
+        let all = paths::tree(&self.entries, self.newest.as_deref()?).map(|(_, it)| &it.entry);
+        all.filter(|entry| entry.file_bytes().is_some()).map(|entry| entry.modified_ns).max()
     }
 
     /// Returns the size of all files.

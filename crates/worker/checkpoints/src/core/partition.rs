@@ -18,11 +18,12 @@ pub(super) struct Save<'a> {
 }
 
 impl<'a> Save<'a> {
-    /// Returns its files, without logs and the like. A marker counts under any name.
+    /// Returns its files, without logs and the like. What the job names counts in any case.
     pub(super) fn data(&self, rules: &Rules) -> Vec<(&'a str, &'a Version)> {
         let is_data = |(path, version): &(&str, &Version)| {
             let is_file = version.entry.file_bytes().is_some();
-            is_file && (!paths::is_side_file(path) || rules.is_marker(path))
+            let is_named = rules.is_marker(path) || rules.matches_pattern(path);
+            is_file && (is_named || !paths::is_side_file(path))
         };
         self.versions.iter().map(|(path, version)| (*path, *version)).filter(is_data).collect()
     }
@@ -68,24 +69,50 @@ fn find_tops<'a>(
                 known.or(is_chosen.then_some(Format::Unknown))
             }
             Kind::File { .. } => {
-                let stands_alone = is_chosen || path.is_empty() || path.ends_with(".ckpt");
+                let stands_alone = is_chosen || path.is_empty() || is_of_lightning(path);
                 stands_alone.then_some(Format::File)
             }
             Kind::Link { .. } => None,
         };
         tops.extend(format.map(|format| (path.as_str(), format)));
     }
-    // `run-7` with `step-5` in it is no checkpoint. `step-5` with `model` and `optimizer` is one.
-    let is_whole_checkpoint = |top: &&&str| paths::is_numbered(top) || top.ends_with(".ckpt");
-    let inner = tops.keys().filter(|top| is_whole_checkpoint(top) || rules.matches_pattern(top));
-    let containers: BTreeSet<&str> = inner.flat_map(|top| paths::ancestors(top)).collect();
-    for (path, version) in versions {
-        let is_numbered_folder = version.entry.kind == Kind::Folder && paths::is_numbered(path);
-        if is_numbered_folder && !containers.contains(path.as_str()) {
-            tops.entry(path).or_insert(Format::Unknown);
-        }
+    let is_numbered_folder = |(path, version): &(&String, &Version)| {
+        version.entry.kind == Kind::Folder && paths::is_numbered(path)
+    };
+    let numbered: Vec<&str> =
+        versions.iter().filter(is_numbered_folder).map(|(path, _)| path.as_str()).collect();
+    let containers = containers(&tops, &numbered, rules);
+    for folder in numbered.into_iter().filter(|folder| !containers.contains(folder)) {
+        tops.entry(folder).or_insert(Format::Unknown);
     }
     tops
+}
+
+/// Returns the folders that have checkpoints in them, but aren't one: `run-7` with `step-5` or with
+/// `last`, but not `step-5` with `model` and `optimizer`.
+fn containers<'a>(
+    tops: &BTreeMap<&'a str, Format>,
+    numbered: &[&'a str],
+    rules: &Rules,
+) -> BTreeSet<&'a str> {
+    let mut containers = BTreeSet::new();
+    for top in tops.keys().copied() {
+        let is_whole =
+            paths::names_step(top) || top.ends_with(".ckpt") || rules.matches_pattern(top);
+        containers
+            .extend(paths::ancestors(top).filter(|above| is_whole || !paths::names_step(above)));
+    }
+    for step in numbered.iter().filter(|folder| paths::names_step(folder)) {
+        containers.extend(paths::ancestors(step).filter(|above| !paths::names_step(above)));
+    }
+    containers
+}
+
+/// Other programs have files such as `model.ckpt` and `optimizer.ckpt`, which need each other.
+fn is_of_lightning(path: &str) -> bool {
+    let name = paths::name(path);
+    let is_special = name.starts_with("last") || name.starts_with("best");
+    name.ends_with(".ckpt") && (is_special || paths::is_numbered(path))
 }
 
 /// A young checkpoint shows no sign of its format yet. So it takes that of its siblings.

@@ -45,6 +45,12 @@ const SIDE_BEGINNINGS: [&str; 15] = [
 /// Folders that have only logs.
 const SIDE_FOLDERS: [&str; 4] = ["wandb", "tensorboard", ".git", "__pycache__"];
 
+/// Endings of files with tensors.
+const WEIGHTS_ENDINGS: [&str; 7] =
+    [".pt", ".pth", ".pth.tar", ".ckpt", ".safetensors", ".distcp", ".bin"];
+/// Words in the names of folders that have one checkpoint.
+const STEP_WORDS: [&str; 5] = ["step", "epoch", "iter", "checkpoint", "ckpt"];
+
 /// Returns the last part of a path.
 pub fn name(path: &str) -> &str {
     path.rsplit_once('/').map_or(path, |(_, name)| name)
@@ -93,6 +99,22 @@ pub fn shown(path: &str) -> &str {
 /// Whether a path is a log, a plot or a setting. Such a file travels with a snapshot, but it never
 /// causes or delays one.
 pub fn is_side_file(path: &str) -> bool {
+    !has_weights(path) && has_side_name(path)
+}
+
+/// Whether the name says that a file has tensors.
+pub(super) fn has_weights(path: &str) -> bool {
+    WEIGHTS_ENDINGS.iter().any(|ending| path.ends_with(ending))
+}
+
+/// Whether the name says which step of a training it has: `step-500` or `500`, but not `run-7`.
+pub(super) fn names_step(path: &str) -> bool {
+    let name = name(path).to_lowercase();
+    let is_number = name.bytes().all(|byte| byte.is_ascii_digit());
+    is_numbered(path) && (is_number || STEP_WORDS.iter().any(|word| name.contains(word)))
+}
+
+fn has_side_name(path: &str) -> bool {
     let name = name(path);
     name == "log"
         || name.ends_with("log.txt")

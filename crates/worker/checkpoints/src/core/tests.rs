@@ -242,7 +242,7 @@ fn an_overwritten_checkpoint_never_mixes_two_steps() {
     // No snapshot has the second save. Then rank 0 stalls in the third.
     save(&mut gang);
     gang.write(1, "last", "__1_0.distcp");
-    gang.write(0, "", "other.ckpt");
+    gang.write(0, "", "best.ckpt");
     gang.settle();
     assert!(paths::below(&gang.stored.entries, "last").eq(paths::below(&first, "last")));
     gang.write(0, "last", "__0_0.distcp .metadata");
@@ -298,8 +298,8 @@ fn a_deletion_does_not_take_what_another_member_writes_afterwards() {
     for (deleter, writer) in [(0, 1), (1, 0)] {
         let mut gang = Gang::new();
         gang.delete(deleter, "last");
-        gang.write(writer, "last", "model.ckpt");
-        assert_eq!(gang.settle(), "last/model.ckpt");
+        gang.write(writer, "last", "1.ckpt");
+        assert_eq!(gang.settle(), "last/1.ckpt");
         assert!(gang.coordinator.plan().is_some_and(|plan| plan.deleted.is_empty()));
     }
 }
@@ -455,10 +455,71 @@ fn no_path_of_a_manifest_leads_out_of_its_folder() {
             let entry = Entry { kind: kind.clone(), mode: 0, modified_ns: 0, changed_ns: 0 };
             ((*path).to_owned(), Stored { entry, chunks: Vec::new() })
         };
-        let entries = entries.iter().chain(&[("", Kind::Folder)]).map(stored).collect();
+        let entries = [("", Kind::Folder)].iter().chain(entries).map(stored).collect();
         Manifest::parse(&Manifest { entries, ..Manifest::default() }.to_bytes()).is_ok()
     };
     assert!(parses(&[("a", Kind::Folder), ("a/b", Kind::Folder)]));
     assert!(!parses(&[("a", Kind::Link { target: "/etc".into() }), ("a/b", Kind::Folder)]));
+    assert!(!parses(&[("", Kind::Link { target: "/etc".into() })]));
     assert!(!parses(&[("..", Kind::Folder)]) && !parses(&[("/etc", Kind::Folder)]));
+}
+
+#[test]
+fn the_placeholder_means_the_checkpoint_and_not_what_is_around_it() {
+    let folders = [
+        ("run-7/step-5/model.pt run-7/step-5/optimizer.pt", "run-7/step-5"),
+        ("step-5/model.ckpt step-5/optimizer.ckpt", "step-5"),
+        ("step-5/rank0/a.pt step-5/rank1/a.pt", "step-5"),
+        ("step-5/model/__0_0.distcp step-5/model/.metadata step-5/extra.pt", "step-5"),
+        ("exp1/last/__0_0.distcp exp1/last/.metadata", "exp1/last"),
+        (
+            "tensorboard/version_0/checkpoints/last.ckpt",
+            "tensorboard/version_0/checkpoints/last.ckpt",
+        ),
+        ("ckpt.pt samples_100/x.npy done.txt", "ckpt.pt"),
+    ];
+    for (names, newest) in folders {
+        let mut gang = Gang::new();
+        gang.write(0, "", names);
+        gang.be_quiet();
+        assert_eq!(gang.settle(), newest);
+    }
+}
+
+#[test]
+fn only_new_weights_show_that_a_program_has_not_resumed() {
+    let mut gang = Gang::new();
+    gang.write(0, "", "ckpt.pt samples_100/x.npy");
+    gang.be_quiet();
+    gang.settle();
+    let mut gang = gang.restart();
+    gang.report(1).has_resumed = false;
+    for (name, is_refused) in [("params.json", false), ("ckpt.pt", true)] {
+        gang.write(0, "", name);
+        gang.be_quiet();
+        gang.settle();
+        assert_eq!(gang.has_said("without reading"), is_refused);
+    }
+}
+
+#[test]
+fn a_rank_that_waits_for_a_failed_one_is_not_quiet() {
+    let mut gang = Gang::new();
+    gang.write(0, "step-5", "rank0.pt");
+    gang.report(1).program = Program::Interrupted((gang.now_s + 1) * NS_PER_S);
+    gang.be_quiet();
+    assert_eq!(gang.settle(), "");
+}
+
+#[test]
+fn a_pointer_is_not_stored_before_the_checkpoint_that_it_names() {
+    let mut gang = Gang::new();
+    gang.write(0, "iter_100", "model.pt");
+    gang.be_quiet();
+    gang.write(0, "", "iter_200/model.pt latest");
+    let latest = gang.report(0).listing.written.get_mut("latest").expect("written");
+    latest.entry.kind = Kind::File { bytes: 3 };
+    assert_eq!(gang.settle(), "");
+    gang.be_quiet();
+    assert_eq!(gang.settle(), "iter_200");
 }

@@ -12,12 +12,18 @@ use super::scan::{locate, scan};
 use crate::core::paths;
 use crate::limits::WATCHED_FILES_MAX;
 
+const CHANGES: ReadFlags = ReadFlags::MODIFY
+    .union(ReadFlags::CLOSE_WRITE)
+    .union(ReadFlags::ATTRIB)
+    .union(ReadFlags::MOVE_SELF);
+
 pub struct ReadWatch {
     /// `None` once the answer is certain.
     events: Option<OwnedFd>,
     /// Watches of files that are open. A program that maps a file causes no other event.
     opened: BTreeSet<i32>,
-    /// Watches of files that were overwritten. To read those doesn't count.
+    /// Watches of files that were overwritten, renamed or linked. To read those doesn't count,
+    /// because the worker itself reads them then.
     overwritten: BTreeSet<i32>,
 }
 
@@ -28,7 +34,8 @@ impl ReadWatch {
         let mut files = Vec::from_iter(scan(root)?);
         files.retain(|(path, entry)| entry.file_bytes().is_some() && !paths::is_side_file(path));
         files.sort_by_key(|(_, entry)| std::cmp::Reverse(entry.modified_ns));
-        let flags = WatchFlags::OPEN | WatchFlags::ACCESS | WatchFlags::MODIFY | WatchFlags::CLOSE;
+        let uses = WatchFlags::OPEN | WatchFlags::ACCESS | WatchFlags::CLOSE;
+        let flags = uses | WatchFlags::MODIFY | WatchFlags::ATTRIB | WatchFlags::MOVE_SELF;
         for (path, _) in files.iter().take(WATCHED_FILES_MAX) {
             inotify::add_watch(&events, locate(root, path), flags | WatchFlags::DONT_FOLLOW)?;
         }
@@ -43,7 +50,7 @@ impl ReadWatch {
         while let Ok(event) = reader.next() {
             let flags = event.events();
             let reads = flags.intersects(ReadFlags::ACCESS | ReadFlags::CLOSE_NOWRITE);
-            if flags.intersects(ReadFlags::MODIFY | ReadFlags::CLOSE_WRITE) {
+            if flags.intersects(CHANGES) {
                 self.overwritten.insert(event.wd());
             } else if flags.contains(ReadFlags::OPEN) {
                 self.opened.insert(event.wd());

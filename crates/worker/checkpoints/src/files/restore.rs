@@ -17,9 +17,11 @@ use crate::core::manifest::{Chunk, Manifest, Stored};
 use crate::core::paths;
 
 pub struct Restore<'a> {
-    /// Where the checkpoint folder goes. What is there and isn't in the snapshot is deleted.
+    /// Where the checkpoint folder goes.
     pub root: &'a Path,
     pub manifest: &'a Manifest,
+    /// Paths that the snapshot doesn't have stay. Otherwise they are deleted.
+    pub keeps_others: bool,
 }
 
 impl<'a> Restore<'a> {
@@ -91,7 +93,7 @@ impl<'a> Restore<'a> {
     }
 
     fn is_right(&self, path: &str, entry: &Entry) -> bool {
-        let Some(stored) = self.manifest.entries.get(path) else { return false };
+        let Some(stored) = self.manifest.entries.get(path) else { return self.keeps_others };
         let has_chunks = || has_chunks(&locate(self.root, path), &stored.chunks).unwrap_or(false);
         match entry.kind {
             Kind::Folder => stored.entry.kind == Kind::Folder,
@@ -131,9 +133,5 @@ fn remove(location: &Path, entry: &Entry) -> io::Result<()> {
     for unlisted in fs::read_dir(location)? {
         fs::remove_file(unlisted?.path())?;
     }
-    match fs::remove_dir(location) {
-        // It is a mount point, and empty now.
-        Err(error) if error.kind() == io::ErrorKind::ResourceBusy => Ok(()),
-        removed => removed,
-    }
+    fs::remove_dir(location)
 }

@@ -22,7 +22,8 @@ pub fn locate(root: &Path, path: &str) -> PathBuf {
 ///
 /// # Errors
 ///
-/// `root` is a link, a folder can't be read, a name isn't UTF-8, or there are more than `ENTRIES_MAX`.
+/// `root` is a link, a folder can't be read, a name isn't UTF-8, or there are more than
+/// `ENTRIES_MAX` entries.
 pub fn scan(root: &Path) -> io::Result<BTreeMap<String, Entry>> {
     if root.is_symlink() {
         return Err(io::Error::other("it is a link; name the link's target instead"));

@@ -57,7 +57,7 @@ fn restore(root: &Path, (manifest, store): &(Manifest, Vec<Vec<u8>>)) -> usize {
         downloads += 1;
         file.write_all(&store[chunk.artifact_id as usize])
     };
-    Restore { root, manifest }.run(download).expect("writable");
+    Restore { root, manifest, keeps_others: false }.run(download).expect("writable");
     downloads
 }
 
@@ -158,10 +158,11 @@ fn only_files_that_are_open_for_writing_are_found() {
 
 #[test]
 fn to_overwrite_a_checkpoint_or_to_read_a_log_is_not_to_resume() {
-    let (_outer, root) = folder(&["first.pt", "second.pt", "train.log"]);
+    let (_outer, root) = folder(&["first.pt", "second.pt", "third.pt", "train.log"]);
     let mut watch = ReadWatch::start(&root).expect("Linux has inotify");
     write(&root, "first.pt", b"new");
-    for name in ["first.pt", "train.log"] {
+    fs::rename(root.join("third.pt"), root.join("previous.pt")).expect("writable");
+    for name in ["first.pt", "previous.pt", "train.log"] {
         fs::read(root.join(name)).expect("readable");
     }
     assert!(!watch.has_read());

@@ -68,6 +68,10 @@ impl<'a> Coordination<'a> {
             Action::Commit { manifest, has_new_checkpoint } => {
                 match self.commit(&manifest, has_new_checkpoint) {
                     Ok(()) => self.coordinator.committed(manifest),
+                    // No later snapshot can be smaller.
+                    Err(ControlPlaneError::Invalid(why)) if self.coordinator.is_final() => {
+                        self.act(Action::Refuse(format!("failed to store the folder: {why}")));
+                    }
                     Err(error) => {
                         let warning =
                             self.coordinator.not_committed(boottime_ms(), &error.to_string());

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
 use raftgrid_checkpoints::core::draft::newest_complete;
@@ -9,6 +10,7 @@ use raftgrid_checkpoints::core::manifest::Manifest;
 use raftgrid_checkpoints::core::paths;
 use raftgrid_checkpoints::core::rules::Rules;
 use raftgrid_checkpoints::files::chunks::sha256;
+use raftgrid_checkpoints::files::restore::Restore;
 use raftgrid_checkpoints::files::scan::{locate, scan};
 use raftgrid_checkpoints::files::tracker::list_idle;
 use raftgrid_proto::checkpoints::{PLACEHOLDER, snapshots_name};
@@ -100,8 +102,8 @@ impl CheckpointFolder {
         args.iter().map(|arg| arg.replace(PLACEHOLDER, &checkpoint)).collect()
     }
 
-    /// Each attempt gets a new working folder. Only the checkpoint folder moves into it, so that its
-    /// files need no download.
+    /// Each attempt gets a new working folder. Only the checkpoint folder moves into it, so that
+    /// its files need no download.
     fn make_working_folder(
         &self,
         attempt: CheckpointAttempt<'_>,
@@ -146,6 +148,10 @@ impl CheckpointFolder {
         };
         let root =
             attempt.as_user(resolve).map_err(os_error(&format!("reach {}", path.display())))?;
+        if is_mount_point(&root) {
+            let why = "is a mount point, so workers can't tell who shares it; name a folder in it";
+            return Err(refusal(format!("{} {why}", root.display())));
+        }
         let is_mounted = attempt.shared.config.mounts.iter().any(|mount| root.starts_with(mount));
         if !attempt.task.get_spec().image.is_empty() && !is_mounted {
             let why = "isn't in the worker's --mounts; use a relative path for the checkpoints";
@@ -194,11 +200,13 @@ impl CheckpointFolder {
         let is_shared = is_absolute && claim.nodes.len() > 1;
         let found = if is_shared { self.newest_on_shared_storage(attempt)? } else { None };
         if !is_prepared(&claim, attempt)? {
-            // Shared storage stays as it is, unless it has lost all checkpoints.
-            let has_lost_all = found.is_none() && self.given.newest.is_some();
-            let is_untouched = claim.epoch == 0 && self.given.entries.is_empty();
-            if (!is_shared || has_lost_all) && !is_untouched {
-                self.download(attempt, is_absolute)?;
+            if !is_absolute {
+                self.reuse_old_files(attempt)?;
+            }
+            // Without a snapshot, only an attempt before this one can have left files to delete.
+            let has_old_files = is_absolute && claim.epoch != 0;
+            if found.is_none() && (has_old_files || !self.given.entries.is_empty()) {
+                self.download(attempt, is_shared)?;
             }
             claim.epoch = attempt.lease.epoch;
             file.write(&claim)?;
@@ -247,7 +255,8 @@ impl CheckpointFolder {
         })
     }
 
-    /// Storage that outlives its machines may have a newer checkpoint than the snapshot.
+    /// Storage that outlives its machines may have a newer checkpoint than the snapshot. It counts
+    /// if its format proves that it is complete.
     fn newest_on_shared_storage(
         &self,
         attempt: CheckpointAttempt<'_>,
@@ -255,33 +264,28 @@ impl CheckpointFolder {
         let listing = attempt
             .as_user(|| list_idle(&self.root))
             .map_err(os_error("read the checkpoint folder"))?;
-        let stored = self.given.newest.clone().filter(|path| listing.written.contains_key(path));
-        Ok(newest_complete(listing, &self.rules).or(stored))
+        Ok(newest_complete(listing, &self.given, &self.rules))
     }
 
-    fn download(
-        &self,
-        attempt: CheckpointAttempt<'_>,
-        is_absolute: bool,
-    ) -> Result<(), SetupError> {
+    fn reuse_old_files(&self, attempt: CheckpointAttempt<'_>) -> Result<(), SetupError> {
         let old_code = self.workspace.path.join(OLD_CODE);
-        let has_snapshot = !self.given.entries.is_empty();
-        if has_snapshot && !is_absolute {
+        if !self.given.entries.is_empty() {
             // If this fails, the files are downloaded.
             let _ = attempt.as_user(|| move_in(&old_code.join(&attempt.spec().path), &self.root));
         }
-        folders::remove(&old_code).map_err(os_error("delete an old working folder"))?;
-        // Without a snapshot, a relative folder has only what came with the job's code.
-        if !has_snapshot && !is_absolute {
-            return Ok(());
-        }
+        folders::remove(&old_code).map_err(os_error("delete an old working folder"))
+    }
+
+    /// On shared storage, it only puts the snapshot's files back.
+    fn download(&self, attempt: CheckpointAttempt<'_>, is_shared: bool) -> Result<(), SetupError> {
         let control_plane = attempt.control_plane();
         let download = SnapshotDownload {
             control_plane: &*control_plane,
             control: attempt.control,
             user: attempt.user,
         };
-        download.restore(&self.given, &self.root, &|bytes| make_room(attempt, bytes))
+        let restore = Restore { root: &self.root, manifest: &self.given, keeps_others: is_shared };
+        download.restore(&restore, &|bytes| make_room(attempt, bytes))
     }
 
     fn announce(&self, attempt: CheckpointAttempt<'_>, version: u64) {
@@ -323,6 +327,11 @@ fn is_prepared(claim: &Claim, attempt: CheckpointAttempt<'_>) -> Result<bool, Se
         begin(attempt)?;
     }
     Ok(claim.epoch == attempt.lease.epoch)
+}
+
+fn is_mount_point(path: &Path) -> bool {
+    let device = |path: &Path| fs::metadata(path).ok().map(|found| found.dev());
+    device(path).is_some_and(|own| Some(own) != path.parent().and_then(device))
 }
 
 /// Fails if the job's code has a folder with files at `to`.

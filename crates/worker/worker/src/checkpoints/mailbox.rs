@@ -7,6 +7,7 @@ use std::sync::Arc;
 use raftgrid_checkpoints::core::messages::{Plan, Report};
 use raftgrid_os::clock::boottime_ms;
 use raftgrid_proto::groups::{group_of, key_prefix};
+use raftgrid_proto::limits::KV_VALUE_BYTES_MAX;
 use raftgrid_proto::v1::{AddRequest, Task, TaskStatus};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -110,6 +111,10 @@ impl Mailbox {
         let data = serde_json::to_vec(&(self.lease.epoch, message)).expect("it is plain data");
         if data == self.sent || boottime_ms() < self.next_ms {
             return Ok(data == self.sent);
+        }
+        if data.len() > KV_VALUE_BYTES_MAX {
+            let why = "this attempt has written too many files; keep fewer checkpoints";
+            return Err(ControlPlaneError::Invalid(why.to_owned()));
         }
         // A failed call may have had its effect.
         self.sent.clear();

@@ -116,8 +116,8 @@ impl<'a> Member<'a> {
         }
     }
 
-    /// Stores snapshots until the program has ended, and then the last one. `ended` says whether the
-    /// program has succeeded. Returns whether all programs have, and all their files are stored.
+    /// Stores snapshots until the program has ended, and then the last one. `ended` says whether
+    /// the program has succeeded. Returns whether all programs have, and all files are stored.
     pub(crate) fn follow(&mut self, ended: &Receiver<bool>) -> bool {
         let has_succeeded = loop {
             match ended.recv_timeout(self.pause) {
@@ -155,9 +155,10 @@ impl<'a> Member<'a> {
                 Err(StepError::Cluster(_)) if may_give_up || self.attempt.control.stopped() => {
                     break;
                 }
-                Err(error @ StepError::Folder(_))
-                    if may_give_up || self.attempt.refuse(error.to_string()) =>
-                {
+                Err(
+                    error @ (StepError::Folder(_)
+                    | StepError::Cluster(ControlPlaneError::Invalid(_))),
+                ) if may_give_up || self.attempt.refuse(error.to_string()) => {
                     break;
                 }
                 Err(error) => self.warn_once(&error),
@@ -212,7 +213,11 @@ impl<'a> Member<'a> {
     }
 
     fn warn_once(&mut self, error: &StepError) {
-        let is_passing = matches!(error, StepError::Cluster(it) if it.retryable() || matches!(it, ControlPlaneError::StaleLease(_)));
+        let is_passing = match error {
+            StepError::Cluster(ControlPlaneError::StaleLease(_)) => true,
+            StepError::Cluster(error) => error.retryable(),
+            _ => false,
+        };
         let text = format!("saves aren't being stored: {error}");
         if !is_passing && !self.attempt.control.stopped() && text != self.last_error {
             self.last_error.clone_from(&text);

@@ -1,7 +1,6 @@
 //! Downloads a snapshot of a checkpoint folder: for the next attempt, or as the input of a task.
 
 use std::os::unix::fs::FileExt;
-use std::path::Path;
 
 use raftgrid_base::hex;
 use raftgrid_checkpoints::core::manifest::{Chunk, Manifest};
@@ -33,15 +32,14 @@ impl SnapshotDownload<'_> {
         Manifest::parse(&bytes).map_err(invalid)
     }
 
-    /// Makes `root` equal to the snapshot. Calls `make_room` with the bytes that it downloads.
+    /// Carries out a restore. Calls `make_room` with the bytes that it downloads.
     pub(crate) fn restore(
         &self,
-        manifest: &Manifest,
-        root: &Path,
+        restore: &Restore<'_>,
         make_room: &dyn Fn(u64),
     ) -> Result<(), SetupError> {
         let failed = os_error("restore the checkpoints");
-        let restore = Restore { root, manifest };
+        let root = restore.root;
         let missing = act_as(self.user, || restore.prepare()).map_err(&failed)?;
         let sizes = missing.iter().filter_map(|(_, stored)| stored.entry.file_bytes());
         let bytes = sizes.fold(0, u64::saturating_add);

@@ -78,6 +78,10 @@ pub(crate) fn check(config: &WorkerConfig, candidate: &Candidate<'_>) -> Result<
         return Err(refusal(format!("accepts no task with a public seed; {advice}")));
     }
     let Some(path) = &config.accepted_code else { return Ok(()) };
+    // A script runs the code in a checkpoint that it unpickles, and no digest covers that.
+    if candidate.spec.has_checkpoints() {
+        return Err(refusal("accepts only listed code, and so no checkpoint folder".to_owned()));
+    }
     // It is read for each task, so a change needs no restart.
     let list = std::fs::read_to_string(path)
         .map_err(|error| refusal(format!("can't read its list of code: {error}")))?;
@@ -141,7 +145,8 @@ fn spec_parts(spec: &TaskSpec) -> Value {
         secrets,
         outputs,
         optional_outputs,
-        checkpoints,
+        // `check` refuses them.
+        checkpoints: _,
         // `Candidate` has its content.
         bundle_artifact: _,
         // These decide only where, when and how long the task runs.
@@ -171,9 +176,7 @@ fn spec_parts(spec: &TaskSpec) -> Value {
     } = spec;
     let variables: Vec<[&str; 2]> = env.iter().map(|it| [it.get_key(), it.get_value()]).collect();
     let lists = [secrets.as_slice(), outputs.as_slice(), optional_outputs.as_slice()];
-    // The arguments of a command can decide what it runs.
-    let checkpoints = checkpoints.as_ref().map(|it| (&it.path, it.resume_args.as_slice()));
-    json!([variables, requirements, requirements_file, image, lists, checkpoints])
+    json!([variables, requirements, requirements_file, image, lists])
 }
 
 fn train_parts(train: &TrainSpec) -> Value {

@@ -1,7 +1,7 @@
 //! The artifacts of a checkpoint folder (decision 0080).
 //!
-//! A snapshot is a manifest that keeps its chunks. The snapshots of a folder are the versions of one
-//! name. A chunk is named by its content, so that members and attempts find those that exist.
+//! A snapshot is a manifest that keeps its chunks. The snapshots of a folder are the versions of
+//! one name. A chunk is named by its content, so that members and attempts find those that exist.
 
 use raftgrid_proto::checkpoints::{CHUNK_KIND, SNAPSHOT_KIND, chunk_name, snapshots_name};
 use raftgrid_proto::groups::group_of;

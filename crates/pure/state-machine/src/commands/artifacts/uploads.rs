@@ -4,7 +4,7 @@
 //! part of it. Its id is the position of BeginArtifact, so no two artifacts share a file.
 
 use protobuf::RepeatedField;
-use raftgrid_proto::checkpoints::CHUNK_KIND;
+use raftgrid_proto::checkpoints::{CHUNK_KIND, SNAPSHOT_KIND};
 use raftgrid_proto::erasure_code::CODE_PLAIN_COPIES;
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, ID_BYTES_MAX};
@@ -32,6 +32,9 @@ pub(crate) fn begin(machine: &mut Machine<'_>, command: &BeginArtifact) -> Handl
         names::check(&command.name)?;
     }
     check_bytes("kind", command.kind.len(), ID_BYTES_MAX)?;
+    if command.kind == SNAPSHOT_KIND {
+        return Err(invalid("kind", "only a checkpoint folder makes snapshots"));
+    }
     check_digest("digest", &command.digest)?;
     let coded = command.code_id != CODE_PLAIN_COPIES;
     if !command.derived {
