@@ -145,7 +145,12 @@ pub fn check_usage(page: &str, line: &str) {
         return;
     }
     // The words after `--` belong to another program.
-    let arguments = arguments.split(" -- ").next().unwrap_or_default();
+    let mut arguments = arguments.split(" -- ").next().unwrap_or_default();
+    // So do the script of `gridctl torchrun` and the words after it.
+    if arguments.starts_with("torchrun ") {
+        let script = arguments.split(' ').find(|word| word.ends_with(".py"));
+        arguments = script.and_then(|it| arguments.split(it).next()).unwrap_or(arguments);
+    }
     let output = Command::new("sh")
         .args(["-c", &format!("'{}' {arguments} --help", programs().join(name).display())])
         .stdin(Stdio::null())

@@ -22,8 +22,10 @@ fn recent_and_kept_rounds_have_a_replay_and_others_name_the_nearest() {
         train.shards = 1;
         train.trainers = 1;
         train.rounds = 999;
+        train.keep_bytes = 0;
     })[0];
     for round in 0..300 {
+        world.unchecked = round % 100 != 99;
         world.gradient(JOB, round, 0, 0, epoch, &format!("gradient {round}"));
         let model = world.next_model(JOB, round);
         world.ok(Kind::commit_model(model));
