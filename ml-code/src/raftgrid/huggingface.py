@@ -17,7 +17,9 @@ import tempfile
 from pathlib import Path
 from typing import Any, Dict, Iterator, List, Optional
 
+from accelerate.utils import save_fsdp_model
 from transformers import TrainerCallback
+from transformers.distributed.fsdp import get_fsdp_ckpt_kwargs
 from transformers.integrations import get_reporting_integration_callbacks
 from transformers.trainer import TRAINER_STATE_NAME
 from transformers.trainer_callback import ExportableState
@@ -85,7 +87,6 @@ class TrainerRun(Shard, TrainerCallback):
         host = self._host
         unsupported = {
             "deepspeed": host.is_deepspeed_enabled,
-            "fsdp": host.is_fsdp_enabled,
             "model_init": host.model_init is not None,
             "auto_find_batch_size": host.args.auto_find_batch_size,
             "ignore_data_skip": host.args.ignore_data_skip,
@@ -93,6 +94,12 @@ class TrainerRun(Shard, TrainerCallback):
         for name, is_set in unsupported.items():
             if is_set:
                 self._refuse(f"rounds don't work with {name}: remove it, or use a torchrun job")
+        has_flat_parameters = host.is_fsdp_enabled and not host.accelerator.is_fsdp2
+        if has_flat_parameters or host.is_fsdp_xla_enabled:
+            self._refuse(
+                'rounds need version 2 of FSDP: write fsdp_config={"version": 2}, '
+                "or use a torchrun job"
+            )
 
     def _attach(self, split: bool) -> None:
         host = self._host
@@ -104,6 +111,8 @@ class TrainerRun(Shard, TrainerCallback):
             host.args.push_to_hub = False
             for tracker in get_reporting_integration_callbacks(host.args.report_to):
                 host.remove_callback(tracker)
+        if host.is_fsdp_enabled:
+            self._shard_model()
         # It may have parameters that the model lacks, such as those of a loss.
         host.create_optimizer()
         self._declared.add("optimizer", host.optimizer)
@@ -115,6 +124,13 @@ class TrainerRun(Shard, TrainerCallback):
         self._fetch_batches = host.get_batch_samples
         host.get_batch_samples = self._get_batch_samples
         host.get_resumed_dataloader = self._get_resumed_dataloader
+
+    def _shard_model(self) -> None:
+        """Does what an evaluation before `train` does. Until then, only rank 0 may have the
+        weights, and FSDP2 may change their dtype."""
+        host = self._host
+        host.model = host.accelerator.prepare(host.model)
+        host.model_wrapped = host.model
 
     def _split(self, dataset: Any) -> Any:
         """Gives each shard every S-th row. A data set of `datasets` keeps its class."""
@@ -140,15 +156,24 @@ class TrainerRun(Shard, TrainerCallback):
         self.checkpoint = self._trainer.island.from_first(lambda: self._temporary.name)
         args.eval_on_start = False
         args.restore_callback_states_from_checkpoint = False
-        pushes = args.push_to_hub
-        args.push_to_hub = False
-        self._host.save_model(self.checkpoint)
-        args.push_to_hub = pushes
+        self._save_model(self.checkpoint)
         state = json.loads(place["state"])
         if best := state["best_model_checkpoint"]:
             state["best_model_checkpoint"] = os.path.join(args.output_dir, os.path.basename(best))
         path = Path(self.checkpoint, TRAINER_STATE_NAME)
         self._trainer.island.from_first(lambda: path.write_text(json.dumps(state)))
+
+    def _save_model(self, folder: str) -> None:
+        """Writes the model in the format that the `Trainer` resumes from."""
+        host = self._host
+        if host.is_fsdp_enabled:
+            plugin = host.accelerator.state.fsdp_plugin
+            save_fsdp_model(plugin, host.accelerator, host.model, folder, **get_fsdp_ckpt_kwargs())
+            return
+        pushes = host.args.push_to_hub
+        host.args.push_to_hub = False
+        host.save_model(folder)
+        host.args.push_to_hub = pushes
 
     def _place(self) -> Dict[str, Any]:
         return {

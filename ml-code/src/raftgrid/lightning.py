@@ -18,7 +18,7 @@ import tempfile
 import warnings
 from functools import partial
 from pathlib import Path
-from typing import Any, Callable, Dict, Iterator, List, Optional
+from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple
 
 from lightning.fabric.utilities.seed import pl_worker_init_function
 from lightning.pytorch import Callback
@@ -28,6 +28,7 @@ from lightning.pytorch.strategies import DeepSpeedStrategy, FSDPStrategy
 from torch.utils.data import DataLoader, RandomSampler, SequentialSampler
 from torch.utils.data.distributed import DistributedSampler
 
+from ._tensors import torch_module
 from .optimizer import Optimizer
 from .pytorch import _data, _parts, _settings
 from .pytorch._cursor import Cursor, start_persistent_workers
@@ -39,6 +40,7 @@ from .pytorch._weights import Averaging
 __all__ = ["Rounds"]
 
 _CHECKPOINT = "lightning checkpoint"
+_BUILD_EARLY = "make all layers before Rounds(model), and only shard them in configure_model"
 _LOADER_OPTIONS = (
     "batch_size num_workers collate_fn pin_memory drop_last timeout worker_init_fn "
     "multiprocessing_context generator prefetch_factor persistent_workers"
@@ -49,20 +51,20 @@ class _Loader:
     """Has the length and the attributes of the loader that it wraps."""
 
     def __init__(self, loader: Any, begin: Callable[[Any], Iterator[Any]]) -> None:
-        self._loader = loader
+        self.wrapped = loader
         self._begin = begin
 
     def __iter__(self) -> Iterator[Any]:
         # Lightning probes a loader with an extra `iter`, which must draw no seed.
-        yield from self._begin(self._loader)
+        yield from self._begin(self.wrapped)
 
     def __len__(self) -> int:
-        return len(self._loader)
+        return len(self.wrapped)
 
     def __getattr__(self, name: str) -> Any:
-        if name.startswith("_") or name.endswith("state_dict"):
+        if name == "wrapped" or name.startswith("_") or name.endswith("state_dict"):
             raise AttributeError(name)
-        return getattr(self._loader, name)
+        return getattr(self.wrapped, name)
 
 
 class Rounds(Shard, Callback):
@@ -72,7 +74,7 @@ class Rounds(Shard, Callback):
     training early.
 
     Args:
-        model: the `LightningModule`, with all its layers.
+        model: the `LightningModule`, with all its layers. `configure_model` may shard them.
         every, outer, bits, trained_later, named: see `raftgrid.Run`.
 
     Raises:
@@ -100,7 +102,14 @@ class Rounds(Shard, Callback):
         self._omitted_steps: List[Callable[[], None]] = []
         self._settings: List[_settings.Settings] = []
         self._is_saving = False
+        self._strategy: Any = None
+        """None before `fit`."""
+        self._early_loaders: List[_Loader] = []
+        """Those from before `fit`, when the strategy isn't known."""
+        if self._is_in_job and all(each.is_meta for each in model.parameters()):
+            self._refuse(f"the module has no weights yet: {_BUILD_EARLY}")
         self._join()
+        self._shapes = _shapes(model) if self._is_in_job else {}
         if self._is_in_job:
             self._make_checkpoint_folder()
 
@@ -111,12 +120,15 @@ class Rounds(Shard, Callback):
         if isinstance(loader, (dict, tuple)):
             self._refuse("run.loader takes one loader: join their data sets with StackDataset")
         _data.arrange_for(loader)
-        if isinstance(loader, DataLoader):
-            loader = self._prepare(loader)
-        return _Loader(loader, self._begin_pass)
+        if self._strategy is not None:
+            return _Loader(self._prepare(loader), self._begin_pass)
+        self._early_loaders.append(_Loader(loader, self._begin_pass))
+        return self._early_loaders[-1]
 
     def _prepare(self, loader: Any) -> Any:
         """Does what Lightning does with a `DataLoader` that isn't wrapped."""
+        if not isinstance(loader, DataLoader):
+            return loader
         island = self._trainer.island
         if os.environ.get("PL_SEED_WORKERS") == "1" and loader.worker_init_fn is None:
             loader.worker_init_fn = partial(pl_worker_init_function, rank=island.rank)
@@ -126,7 +138,9 @@ class Rounds(Shard, Callback):
         if type(loader.sampler) not in (RandomSampler, SequentialSampler) or not loader.batch_size:
             self._refuse("several ranks can't share this sampler: use a DistributedSampler")
         seed = int(os.environ.get("PL_GLOBAL_SEED", "0"))
-        sampler = DistributedSampler(loader.dataset, island.size, island.rank, seed=seed)
+        # With tensor parallelism, several ranks need the same rows.
+        replicas = self._strategy.distributed_sampler_kwargs
+        sampler = DistributedSampler(loader.dataset, seed=seed, **replicas)
         options = {name: getattr(loader, name) for name in _LOADER_OPTIONS}
         return DataLoader(loader.dataset, sampler=sampler, **options)
 
@@ -153,12 +167,15 @@ class Rounds(Shard, Callback):
     def _save(self, trainer: Any, position: int, marks: Dict[int, Any]) -> Dict[str, Any]:
         """Writes Lightning's checkpoint, and returns the place."""
         self._trainer.island.from_first(lambda: shutil.rmtree(self._path, ignore_errors=True))
+        unused = [number for number, each in enumerate(trainer.optimizers) if not each.state]
         self._is_saving = True
         trainer.save_checkpoint(self._path, weights_only=False)
         self._is_saving = False
-        if self._path.is_file():
-            with self._refusals():
-                _parts.check_may_be_stored(self._path)
+        _clear_optimizers(trainer, unused)
+        with self._refusals():
+            _parts.check_may_be_stored(
+                self._path / "meta.pt" if self._path.is_dir() else self._path
+            )
         return {
             "step": trainer.global_step,
             "epoch": trainer.current_epoch,
@@ -166,23 +183,36 @@ class Rounds(Shard, Callback):
             "marks": marks,
             "metrics": dict(trainer.callback_metrics),
             "settings": self._settings,
+            "unused optimizers": unused,
         }
 
     def setup(self, trainer: Any, pl_module: Any, stage: str) -> None:
         if not self._is_in_job or stage != "fit":
             return
         if isinstance(trainer.strategy, (DeepSpeedStrategy, FSDPStrategy)):
-            self._refuse("rounds need the strategy ddp or ModelParallelStrategy, or one device")
+            self._refuse(
+                f"rounds don't work with {type(trainer.strategy).__name__}, which flattens the "
+                f"parameters: write strategy=ModelParallelStrategy({trainer.world_size}, 1) and "
+                "call fully_shard in configure_model, or use a torchrun job"
+            )
         if trainer.world_size != self._trainer.island.size:
             self._refuse(f"the Trainer has {trainer.world_size} devices: use as many --processes")
+        self._strategy = trainer.strategy
+        while self._early_loaders:
+            loader = self._early_loaders.pop()
+            loader.wrapped = self._prepare(loader.wrapped)
         if self.shard > 0:
             trainer.loggers = [DummyLogger()] if trainer.loggers else []
             stoppers = (EarlyStopping, Timer)
             trainer.callbacks = [it for it in trainer.callbacks if not isinstance(it, stoppers)]
 
     def on_fit_start(self, trainer: Any, pl_module: Any) -> None:
+        if not self._is_in_job:
+            return
+        if changed := _shapes(pl_module).items() ^ self._shapes.items():
+            self._refuse(f"fit has changed the layer of `{min(changed)[0]}`: {_BUILD_EARLY}")
         self._settings = list(map(_settings.of_optimizer, trainer.optimizers))
-        for number, saver in enumerate(_savers(trainer) if self._is_in_job else ()):
+        for number, saver in enumerate(_savers(trainer)):
             saver.dirpath = self._own_folder(str(saver.dirpath))
             self._keep_folder(f"dirpath {number}", saver.dirpath)
 
@@ -216,6 +246,7 @@ class Rounds(Shard, Callback):
     def _resume(self, trainer: Any, place: Dict[str, Any]) -> None:
         self._is_resumed_epoch = True
         trainer.callback_metrics.update(place["metrics"])
+        _clear_optimizers(trainer, place["unused optimizers"])
         schedulers = [config.scheduler for config in trainer.lr_scheduler_configs]
         for optimizer, old, new in zip(trainer.optimizers, place["settings"], self._settings):
             _settings.apply_changes(optimizer, old, new, schedulers)
@@ -293,6 +324,17 @@ class Rounds(Shard, Callback):
         self.record(**trainer.callback_metrics)
         self._sync(kind)
         trainer.should_stop = trainer.should_stop or self._has_ended
+
+
+def _clear_optimizers(trainer: Any, numbers: List[int]) -> None:
+    """A distributed checkpoint makes one step with an optimizer that has no state yet. Adam would
+    count that step."""
+    for number in numbers:
+        trainer.optimizers[number].state.clear()
+
+
+def _shapes(module: Any) -> Dict[str, Tuple[int, ...]]:
+    return {name: tuple(each.shape) for name, each in torch_module.all_parameters(module).items()}
 
 
 def _savers(trainer: Any) -> List[Any]:

@@ -5,9 +5,12 @@ from pathlib import Path
 import lightning as L
 import torch
 from lightning.pytorch.callbacks import EarlyStopping, ModelCheckpoint
+from lightning.pytorch.strategies import ModelParallelStrategy
+from torch.distributed.fsdp import fully_shard
+from torch.distributed.tensor.parallel import ColwiseParallel, RowwiseParallel, parallelize_module
 from torch.optim.lr_scheduler import ReduceLROnPlateau, StepLR
 from torch.utils.data import DataLoader
-from toy_training import Classifier, Points, note
+from toy_training import Classifier, Points, note, save_whole
 
 from raftgrid.lightning import Rounds
 
@@ -42,10 +45,25 @@ class Module(L.LightningModule):
         return {"optimizer": adam, "lr_scheduler": {"scheduler": scheduler, "monitor": "held_out"}}
 
 
+class ShardedModule(Module):
+    def configure_model(self):
+        layers = self.classifier.layers
+        if self.device_mesh["tensor_parallel"].size() > 1:
+            plan = {"0": ColwiseParallel(), "3": RowwiseParallel()}
+            parallelize_module(layers, self.device_mesh["tensor_parallel"], plan)
+        else:
+            for part in layers[0], self.classifier:
+                fully_shard(part, mesh=self.device_mesh["data_parallel"])
+
+
 def script(ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, **traps):
-    """traps: `noise`, `plateau`, `patience`, `resumes`, and arguments of the `Trainer`."""
+    """traps: `noise`, `plateau`, `patience`, `resumes`, `frozen`, `mesh` for a
+    `ModelParallelStrategy`, and arguments of the `Trainer`."""
     L.seed_everything(1)
-    model = Module(dtype, sgd, traps.pop("plateau", False))
+    if mesh := traps.pop("mesh", None):
+        traps["strategy"] = ModelParallelStrategy(*mesh)
+    model = (ShardedModule if mesh else Module)(dtype, sgd, traps.pop("plateau", False))
+    model.classifier.layers[0].weight.requires_grad_(not traps.pop("frozen", False))
     data = Points(rows, noise=traps.pop("noise", 0.0))
     best = ModelCheckpoint(monitor="held_out")
     callbacks = [best, EarlyStopping("held_out", patience=traps.pop("patience", 99))]
@@ -58,6 +76,5 @@ def script(ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, *
         checkpoint = run.checkpoint if traps.pop("resumes", True) else None
     trainer = L.Trainer(max_epochs=epochs, callbacks=callbacks, **QUIET, **traps)
     trainer.fit(model, loader, DataLoader(Points(32, seed=1), batch_size=32), ckpt_path=checkpoint)
-    if trainer.is_global_zero:
-        note("best.txt", Path(best.best_model_path).name, Path(best.best_model_path).exists())
-        torch.save(model.classifier.state_dict(), "final.pt")
+    note("best.txt", Path(best.best_model_path).name, Path(best.best_model_path).exists())
+    save_whole(model.classifier, "final.pt")

@@ -1,16 +1,22 @@
 """A plain loop, before and after its port."""
 
+import os
+
 import torch
-from torch.utils.data import DataLoader
-from toy_training import Classifier, Points, note
+from torch.utils.data import DataLoader, DistributedSampler
+from toy_training import Classifier, Points, note, save_whole
 
 import raftgrid
 
 
 def script(ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, seed=1, **traps):
-    """traps: `noise`, `accumulation`, `forgets`, and arguments of the loader."""
+    """traps: `noise`, `accumulation`, `forgets`, `ddp`, and arguments of the loader."""
     torch.manual_seed(seed)
     model = Classifier(dtype, dropout=0.0 if sgd else 0.2)
+    is_distributed = "RANK" in os.environ
+    if is_distributed:
+        torch.distributed.init_process_group("gloo")
+        model = torch.nn.parallel.DistributedDataParallel(model, **traps.pop("ddp", {}))
     optimizer = (torch.optim.SGD if sgd else torch.optim.Adam)(model.parameters(), 0.05)
     scheduler = torch.optim.lr_scheduler.StepLR(optimizer, 2, 1.0 if sgd else 0.7)
     data = Points(rows, noise=traps.pop("noise", 0.0))
@@ -23,7 +29,8 @@ def script(ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, s
         data = run.shard_of(data)
         state = {} if forgets == "best" else run.state
     history = state.setdefault("history", [])
-    loader = DataLoader(data, batch_size=4, shuffle=True, **traps)
+    order = {"sampler": DistributedSampler(data)} if is_distributed else {"shuffle": True}
+    loader = DataLoader(data, batch_size=4, **order | traps)
     for epoch in run.epochs(epochs) if ported else range(epochs):
         model.train()
         if epoch:
@@ -40,5 +47,5 @@ def script(ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, s
         history.append(model(**held_out)["loss"].item() + epoch)
         note("evaluations.txt", history, loss.item())
         if history[-1] == min(history):
-            torch.save(model.state_dict(), "best.pt")
-    torch.save(model.state_dict(), "final.pt")
+            save_whole(model, "best.pt")
+    save_whole(model, "final.pt")

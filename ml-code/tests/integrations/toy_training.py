@@ -1,7 +1,10 @@
 """The data and the network of the scripts in the tests."""
 
+import os
+
 import torch
 from torch import nn
+from torch.distributed.checkpoint.state_dict import StateDictOptions, get_model_state_dict
 
 
 class Points(torch.utils.data.Dataset):
@@ -36,7 +39,20 @@ class Classifier(nn.Module):
         return {"loss": nn.functional.cross_entropy(scores.float(), labels)}
 
 
+def is_first_rank():
+    return os.environ.get("RANK", "0") == "0"
+
+
+def save_whole(model, name):
+    """All ranks must call it, because FSDP2 may have sharded the model."""
+    whole = get_model_state_dict(model, options=StateDictOptions(full_state_dict=True))
+    if is_first_rank():
+        torch.save(whole, name)
+
+
 def note(name, *values):
+    if not is_first_rank():
+        return
     with open(name, "a") as file:
         print(*values, file=file)
 

@@ -1,7 +1,9 @@
 """A script with the `Trainer` of Transformers, before and after its port."""
 
 import torch
-from toy_training import Classifier, Points, note
+from accelerate import DistributedType
+from accelerate.state import AcceleratorState, PartialState
+from toy_training import Classifier, Points, note, save_whole
 from transformers import EarlyStoppingCallback, Trainer, TrainingArguments, set_seed
 
 from raftgrid.huggingface import attach
@@ -30,10 +32,29 @@ SGD = {
 }
 
 
+def allow_fsdp_on_cpus():
+    """Accelerate ignores `fsdp` without a GPU, although FSDP2 works there. This takes the branch
+    that it takes for GPUs. Only a forked process may call it."""
+    initialize = AcceleratorState.__init__
+
+    def initialize_with_fsdp(state, *args, fsdp_plugin=None, **options):
+        initialize(state, *args, fsdp_plugin=fsdp_plugin, **options)
+        if fsdp_plugin is not None:
+            state.distributed_type = DistributedType.FSDP
+            PartialState().distributed_type = DistributedType.FSDP
+            state.fsdp_plugin = fsdp_plugin
+
+    AcceleratorState.__init__ = initialize_with_fsdp
+
+
 def script(ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, **traps):
-    """traps: `noise`, `streams`, `collator`, `patience`, `resumes`, and training arguments."""
+    """traps: `noise`, `streams`, `collator`, `patience`, `resumes`, `frozen`, and training
+    arguments."""
+    if traps.get("fsdp"):
+        allow_fsdp_on_cpus()
     set_seed(1)
     model = Classifier(dtype, dropout=0.0 if sgd else 0.2)
+    model.layers[0].weight.requires_grad_(not traps.pop("frozen", False))
     data = Points(rows, noise=traps.pop("noise", 0.0))
     data = Stream(data, 0, 1) if traps.pop("streams", False) else data
     collator = traps.pop("collator", None)
@@ -43,10 +64,8 @@ def script(ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, *
     trainer = Trainer(model, args, collator, data, Points(32, seed=1), callbacks=callbacks)
     checkpoint = attach(trainer, every=every).checkpoint if ported else None
     trainer.train(resume_from_checkpoint=checkpoint if resumes else None)
-    if not args.should_save:
-        return
     for entry in trainer.state.log_history:
         if "eval_loss" in entry:
             note("evaluations.txt", entry["step"], entry["eval_loss"])
     note("best.txt", trainer.state.best_model_checkpoint)
-    torch.save(model.state_dict(), "final.pt")
+    save_whole(model, "final.pt")

@@ -167,6 +167,7 @@ class _Hashed(NamedTuple):
     own_sha256: bytes
     """The hash of this rank's parts, so that a rank can check them alone."""
     marks: Dict[str, Any]
+    is_sharded: bool
 
 
 class Guard:
@@ -185,9 +186,8 @@ class Guard:
         file = FrozenFile(tensors)
         own = _own_parts(tensors)
         digest = file.sha256()
-        self._hashed[module] = _Hashed(
-            digest.hex(), FrozenFile(own).sha256() if file.is_sharded else digest, _marks(own)
-        )
+        own_digest = FrozenFile(own).sha256() if file.is_sharded else digest
+        self._hashed[module] = _Hashed(digest.hex(), own_digest, _marks(own), file.is_sharded)
         return digest.hex()
 
     def check(
@@ -203,7 +203,9 @@ class Guard:
             name: tensor for name, tensor in _candidates(module).items() if name not in model
         }
         known = self._hashed.get(module)
-        if known is None or known.sha256 != expected:
+        # Lightning shards a module after the job has got it.
+        is_sharded = any(map(torch_module.is_sharded, tensors.values()))
+        if known is None or known.sha256 != expected or known.is_sharded != is_sharded:
             if self.sha256(module, tensors) == expected:
                 return tensors
             raise ScriptRefused(
