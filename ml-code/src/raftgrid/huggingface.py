@@ -197,6 +197,7 @@ class TrainerRun(Shard, TrainerCallback):
                 "call trainer.train(resume_from_checkpoint=run.checkpoint), and only once"
             )
         self._loader = objects["train_dataloader"]
+        self._trainer.island.fix_order_of_sums(self._host.model_wrapped)
         self._declared.add("lr_scheduler", objects["lr_scheduler"])
         self._declared.add("scaler", self._host.accelerator.scaler)
         state.is_world_process_zero = self.is_main

@@ -211,6 +211,7 @@ class Rounds(Shard, Callback):
             return
         if changed := _shapes(pl_module).items() ^ self._shapes.items():
             self._refuse(f"fit has changed the layer of `{min(changed)[0]}`: {_BUILD_EARLY}")
+        self._trainer.island.fix_order_of_sums(trainer.strategy.model)
         self._settings = list(map(_settings.of_optimizer, trainer.optimizers))
         for number, saver in enumerate(_savers(trainer)):
             saver.dirpath = self._own_folder(str(saver.dirpath))

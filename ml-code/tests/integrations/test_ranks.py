@@ -4,13 +4,18 @@ import pytest
 
 pytest.importorskip("torch")
 
+import logging
+from unittest import mock
+
 import lightning_script
 import plain_script
 import torch
 import trainer_script
 from forked_jobs import assert_same_files
 from lightning.pytorch.strategies import FSDPStrategy
+from toy_training import save_whole
 
+import raftgrid
 from raftgrid import RaftgridError
 from raftgrid.selftest._folder_job import AFTER_END
 
@@ -60,7 +65,9 @@ def test_two_shards_with_fsdp_and_kills_equal_their_calm_run(jobs, script, optio
 
 
 def flat_parameters_in_a_trainer(ported):
-    trainer_script.script(ported, fsdp=True, fsdp_config={"version": 1})
+    trainer_script.script(
+        ported, fsdp=True, fsdp_config={"version": 1, "sync_module_states": False}
+    )
 
 
 def flat_parameters_in_lightning(ported):
@@ -89,3 +96,54 @@ def late_layer(ported):
 def test_what_rounds_cannot_average_is_refused_with_the_line_to_change(jobs, script, words):
     with pytest.raises(RaftgridError, match=words):
         jobs.port(script, 1, ranks=2)
+
+
+def wide_layers(ported, hands_over_wrapper=True):
+    """With 3 ranks, DDP's all-reduce gives other bits after a restart."""
+    torch.distributed.init_process_group("gloo")
+    torch.manual_seed(0)
+    layers = [torch.nn.Linear(101, 101) for _ in range(4)]
+    module = torch.nn.Sequential(torch.nn.Embedding(9, 101, sparse=True), *layers)
+    model = torch.nn.parallel.DistributedDataParallel(module, bucket_cap_mb=0.05)
+    optimizer = torch.optim.SGD(model.parameters(), 0.1)
+    run = raftgrid.Run(model if hands_over_wrapper else module, every=2) if ported else None
+    torch.manual_seed(torch.distributed.get_rank())
+    exchanges = mock.Mock(wraps=torch.distributed.all_to_all_single)
+    torch.distributed.all_to_all_single = exchanges
+    for _ in run.batches(range(6)) if ported else range(6):
+        exchanges.reset_mock()
+        optimizer.zero_grad()
+        model(torch.randint(9, (4,))).square().mean().backward()
+        optimizer.step()
+    assert exchanges.call_count > 1 or not (ported and hands_over_wrapper), "it has several buckets"
+    save_whole(module, "final.pt")
+
+
+def test_three_ranks_of_ddp_keep_their_buckets_and_their_bits(jobs):
+    calm = jobs.port(wide_layers, 1, ranks=3).folders[0]
+    assert_same_files(calm, jobs.port(wide_layers, 1, [2], ranks=3).folders[0])
+    original = jobs.original(wide_layers, ranks=3)
+    torch.testing.assert_close(torch.load(calm / "final.pt"), torch.load(original / "final.pt"))
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize(
+    "script, options",
+    [
+        case("trainer", trainer_script, {"ddp_find_unused_parameters": False}),
+        case("lightning", lightning_script, {"devices": 3}),
+    ],
+)
+def test_three_ranks_of_a_framework_keep_their_bits(jobs, script, options):
+    calm = jobs.port(script, 1, ranks=3, **options)
+    assert_same_files(calm.folders[0], jobs.port(script, 1, [3], ranks=3, **options).folders[0])
+
+
+@pytest.mark.campaign
+def test_three_ranks_without_the_wrapper_get_a_warning(jobs):
+    def script(ported):
+        logging.getLogger("raftgrid").addHandler(logging.FileHandler("log"))
+        wide_layers(ported, hands_over_wrapper=False)
+
+    log = (jobs.port(script, 1, ranks=3).folders[0] / "log").read_text()
+    assert log.count("give raftgrid the DistributedDataParallel wrapper") == 1

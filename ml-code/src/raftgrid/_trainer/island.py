@@ -6,6 +6,7 @@ states. DDP or FSDP2 keeps their parameters together. A trainer with one process
 
 from __future__ import annotations
 
+import logging
 import os
 import zlib
 from datetime import timedelta
@@ -20,6 +21,7 @@ T = TypeVar("T")
 _WAIT_MAX = timedelta(days=365)
 """The ranks wait for rounds, which have no deadline. torchrun ends them all if one fails."""
 _COMPARED_VALUES = 256
+_log = logging.getLogger("raftgrid")
 
 
 class Island:
@@ -29,6 +31,8 @@ class Island:
         self.size = int(os.environ.get("LOCAL_WORLD_SIZE", "") or 1) if trains else 1
         self.rank = int(os.environ["LOCAL_RANK"]) if self.size > 1 else 0
         self._group: Any = None
+        self._may_change_order = self.size > 2
+        """The sum of two ranks has no order."""
 
     def from_first(self, compute: Callable[[], T]) -> T:
         """Calls `compute` on rank 0, and returns its result on all ranks."""
@@ -61,18 +65,31 @@ class Island:
             if not torch.distributed.is_initialized():
                 torch.distributed.init_process_group()
             self._group = torch.distributed.new_group(backend="gloo", timeout=_WAIT_MAX)
-            if self.size > 2:
-                # DDP makes new buckets after the first iteration of a process. The place of a value
-                # in its bucket decides the order in which the ranks are summed. The sum of two has
-                # no order.
-                torch.distributed.Reducer._rebuild_buckets = lambda _: False  # noqa: SLF001
         return self._group
+
+    def fix_order_of_sums(self, module: Any) -> None:
+        """Call it with the DDP wrapper, before the first batch. See `rank_order`."""
+        if self._may_change_order:
+            from . import rank_order
+
+            self._may_change_order = not rank_order.fix(module)
+
+    def _warn_of_order(self) -> None:
+        if self._may_change_order and self.rank == 0:
+            _log.warning(
+                "raftgrid: after a restart, DDP may sum its ranks in another order, which changes "
+                "the last bits: give raftgrid the DistributedDataParallel wrapper, without a "
+                "communication hook, or make it with find_unused_parameters=True"
+            )
+        self._may_change_order = False
 
     def check_equal(self, what: str, arrays: Mapping[str, np.ndarray]) -> None:
         """Raises ScriptRefused if the ranks have other values, because only those of rank 0 count.
         It compares a sample of each array."""
         if self.size == 1:
             return
+        if arrays:
+            self._warn_of_order()
         every = {name: max(array.size // _COMPARED_VALUES, 1) for name, array in arrays.items()}
         samples = self.gather(
             {name: zlib.crc32(arrays[name].flat[::step].tobytes()) for name, step in every.items()}

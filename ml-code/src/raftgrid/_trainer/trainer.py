@@ -75,6 +75,7 @@ class Trainer:
         tensors: frozen.Tensors = {}
         if pytree.is_module(params):
             self._reshard(params)
+            self.island.fix_order_of_sums(params)
             self.untrained = torch_module.untrained(params)
             self._first_module = weakref.ref(params)
             tensors = frozen.select(params, trained_later)
