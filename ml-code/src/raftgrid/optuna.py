@@ -8,11 +8,14 @@ with raftgrid.Executor("lr") as executor:
 from __future__ import annotations
 
 import contextlib
+import io
 import json
 import os
 from concurrent.futures import FIRST_COMPLETED, Future, wait
+from functools import partial
 from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple, Type
 
+import cloudpickle
 import optuna
 from optuna.storages.journal import BaseJournalBackend, JournalStorage
 from optuna.trial import TrialState
@@ -79,7 +82,34 @@ def storage(name: str = "default", client: Optional[Client] = None) -> JournalSt
             all.
         client: the cluster. The default is `Client()`.
     """
-    return JournalStorage(JournalBackend(name, client))
+    return _Storage(JournalBackend(name, client))
+
+
+class _Storage(JournalStorage):
+    """A storage that the workers can reach."""
+
+
+class _StorageFinder(cloudpickle.Pickler):
+    """A study doesn't tell its storage. The workers get the one that is in its pickle."""
+
+    found: Optional[_Storage] = None
+
+    @classmethod
+    def search(cls, study: optuna.Study) -> Optional[_Storage]:
+        finder = cls(io.BytesIO())
+        finder.dump(study)
+        return finder.found
+
+    def persistent_id(self, value: Any) -> Optional[str]:
+        if not isinstance(value, _Storage):
+            return None
+        self.found = value
+        return "storage"
+
+
+def _trial_id(storage: JournalStorage, study: optuna.Study, number: int) -> int:
+    study_id = storage.get_study_id_from_name(study.study_name)
+    return storage.get_trial_id_from_study_id_trial_number(study_id, number)
 
 
 def optimize(
@@ -101,7 +131,8 @@ def optimize(
         catch: exceptions that only fail their trial. Others are also raised, as by
             `study.optimize`.
     """
-    if not isinstance(getattr(getattr(study, "_storage", None), "_backend", None), JournalBackend):
+    found = _StorageFinder.search(study)
+    if found is None:
         raise ValueError(
             "the workers can't reach the study; "
             "try: create_study(storage=raftgrid.optuna.storage())"
@@ -119,7 +150,7 @@ def optimize(
     trials = study.get_trials(deepcopy=False)
     for frozen in trials:
         if frozen.state == TrialState.RUNNING:
-            start(optuna.Trial(study, frozen._trial_id))  # noqa: SLF001
+            start(optuna.Trial(study, _trial_id(found, study, frozen.number)))
     left = n_trials - sum(frozen.state != TrialState.WAITING for frozen in trials)
     while running or left > 0:
         while left > 0 and len(running) < executor.max_workers:
@@ -154,20 +185,19 @@ def _tell(
 
 @contextlib.contextmanager
 def _stoppable(study: optuna.Study) -> Iterator[Callable[[], bool]]:
-    """Allows `study.stop` outside Optuna's own loop. A sampler calls it when it has tried all
-    values."""
-    thread = study._thread_local  # noqa: SLF001
-    thread.in_optimize_loop = True
-    study._stop_flag = False  # noqa: SLF001
+    """Overrides `study.stop`, which fails outside Optuna's own loop. A sampler calls it when it has
+    tried all values."""
+    stops: List[None] = []
+    study.stop = partial(stops.append, None)
     try:
-        yield lambda: study._stop_flag  # noqa: SLF001
+        yield lambda: bool(stops)
     finally:
-        thread.in_optimize_loop = False
+        del study.stop
 
 
 def _run_trial(objective: Callable[[optuna.Trial], Any], trial: optuna.Trial) -> Any:
     study = trial.study
-    trial_id = trial._trial_id  # noqa: SLF001
+    trial_id = _trial_id(trial.storage, study, trial.number)
     # Each trial has a copy of the sampler, and all copies would draw the same numbers.
     study.sampler.reseed_rng()
     with _stoppable(study) as has_stopped:

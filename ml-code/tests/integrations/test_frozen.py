@@ -130,7 +130,14 @@ def test_a_write_to_a_frozen_tensor_fails_its_own_step(write):
     assert not job._backend._accepted and not job._backend.metrics
 
 
-def test_a_hidden_write_to_one_value_fails_the_last_round():
+def test_a_hidden_write_to_one_value_fails_its_own_step():
+    module = partly_frozen()
+    with pytest.raises(raftgrid.RaftgridError, match="`0.weight` has changed"):
+        train(raftgrid.init(rounds=3), module, lambda step: module[0].weight.data[0, 1].add_(1))
+
+
+def test_a_write_that_no_mark_shows_fails_the_last_round(monkeypatch):
+    monkeypatch.setattr("raftgrid._tensors.frozen._marks", lambda tensors: {})
     job = raftgrid.init(rounds=3)
     module = partly_frozen()
     with pytest.raises(raftgrid.RaftgridError, match="a frozen tensor has changed"):

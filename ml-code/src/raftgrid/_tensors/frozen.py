@@ -7,7 +7,8 @@ docs/explanation/decisions/0066-frozen-tensors.md. This module can be imported w
 from __future__ import annotations
 
 import json
-from typing import Any, Container, Dict, Iterator, NamedTuple, Optional, Set, Tuple
+import math
+from typing import Any, Container, Dict, Iterator, List, NamedTuple, Optional, Set, Tuple
 from weakref import WeakKeyDictionary
 
 from .._common.limits import FROZEN_COPY_BYTES_MAX, FROZEN_SAMPLES
@@ -240,15 +241,25 @@ def _own_parts(tensors: Tensors) -> Tensors:
 
 
 def _marks(tensors: Tensors) -> Dict[str, Any]:
-    """Returns something cheap that changes with most writes. The version counter misses those
-    through `.data` and NumPy, so it also has some of the values."""
+    """Returns something cheap that changes with almost any write: the sum of a tensor's words,
+    which its device computes, and some of its values."""
     with gpu_copies.Batch() as batch:
         samples = {
-            name: batch.to_host(_sample(tensor))
+            name: [batch.to_host(_sum_of_words(tensor)), batch.to_host(_sample(tensor))]
             for name, tensor in tensors.items()
             if tensor.numel()
         }
-    return {name: _mark(tensor, samples.get(name)) for name, tensor in tensors.items()}
+    return {name: _mark(tensor, samples.get(name, [])) for name, tensor in tensors.items()}
+
+
+def _sum_of_words(tensor: Any) -> Any:
+    """The sum overflows, so it needs no wider copy of the tensor."""
+    import torch
+
+    flat = tensor.detach().contiguous().as_strided((tensor.numel(),), (1,)).view(torch.uint8)
+    word_bytes = math.gcd(8, len(flat), flat.storage_offset())
+    word = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}[word_bytes]
+    return flat.view(word).sum(dtype=word)
 
 
 def _sample(tensor: Any) -> Any:
@@ -264,12 +275,6 @@ def _sample(tensor: Any) -> Any:
     )
 
 
-def _mark(tensor: Any, sample: Any) -> Tuple[Any, ...]:
-    version = 0 if tensor.is_inference() else tensor._version
-    return (
-        tensor.data_ptr(),
-        version,
-        tensor.dtype,
-        tensor.shape,
-        b"" if sample is None else sample.numpy().tobytes(),
-    )
+def _mark(tensor: Any, samples: List[Any]) -> Tuple[Any, ...]:
+    values = b"".join(each.numpy().tobytes() for each in samples)
+    return tensor.data_ptr(), tensor.dtype, tensor.shape, values

@@ -25,9 +25,6 @@ from . import gpu_copies, tensor_file
 from .gradient_encoding import CHANGE_SUFFIX, change
 from .tensor_file import Params
 
-_CHECKPOINTED = "_checkpoint_wrapped_module."
-"""Activation checkpointing adds it to names, and removes it again in the state_dict."""
-
 # `fill` only reads the arrays of a model.
 warnings.filterwarnings("ignore", "The given NumPy array is not writable", module=__name__)
 
@@ -159,10 +156,7 @@ def set_buffers(module: Any, kept: Mapping[str, np.ndarray]) -> None:
 
 def all_parameters(module: Any) -> Dict[str, Any]:
     """Returns a parameter that several layers share only under its first name."""
-    named = {
-        name.replace(_CHECKPOINTED, ""): parameter for name, parameter in module.named_parameters()
-    }
-    return _without_wrappers(module, named)
+    return _without_wrappers(module, dict(module.named_parameters()))
 
 
 def parameters(module: Any, frozen: Container[str] = ()) -> Dict[str, Any]:
@@ -176,11 +170,13 @@ def parameters(module: Any, frozen: Container[str] = ()) -> Dict[str, Any]:
 
 def buffers(module: Any, frozen: Container[str] = ()) -> Dict[str, Any]:
     """Returns the buffers of the state_dict. Others are caches, which each module computes."""
-    saved = set(module.state_dict(keep_vars=True))
-    named = {name.replace(_CHECKPOINTED, ""): buffer for name, buffer in module.named_buffers()}
-    own = _without_wrappers(
-        module, {name: buffer for name, buffer in named.items() if name in saved}
-    )
+    saved = module.state_dict(keep_vars=True)
+    # Some wrappers hide their names in the state_dict, and others don't.
+    saved_ids = set(map(id, saved.values()))
+    named = {
+        name: it for name, it in module.named_buffers() if name in saved or id(it) in saved_ids
+    }
+    own = _without_wrappers(module, named)
     return {name: buffer for name, buffer in own.items() if name not in frozen}
 
 
@@ -191,25 +187,27 @@ def unwrapped(module: Any) -> Any:
 
 
 def _wrapped_name(module: Any) -> str:
-    """Returns "" if the module is no wrapper."""
+    """Returns the name of the module inside of a wrapper, or "" if it is no wrapper. Those of
+    `torch.compile` and of activation checkpointing hide their only child, and forward
+    attributes to it."""
     import torch
 
     parallel = (torch.nn.DataParallel, torch.nn.parallel.DistributedDataParallel)
-    return (
-        "module"
-        if isinstance(module, parallel)
-        else "_orig_mod"
-        if "_orig_mod" in dict(module.named_children())
-        else ""
-    )
+    if isinstance(module, parallel):
+        return "module"
+    children = [name for name, _ in module.named_children()]
+    has_hidden_child = len(children) == 1 and children[0].startswith("_")
+    if has_hidden_child and type(module).__getattr__ is not torch.nn.Module.__getattr__:
+        return children[0]
+    return ""
 
 
 def _without_wrappers(module: Any, tensors: Dict[str, Any]) -> Dict[str, Any]:
-    """Leaves out the parts of names that wrappers add, such as "module" and "_orig_mod"."""
+    """Leaves out the parts of names that wrappers add, such as "module"."""
     inner: Set[str] = set()
     for path, child in module.named_modules():
         if word := _wrapped_name(child):
-            inner.add((f"{path}.{word}" if path else word).replace(_CHECKPOINTED, ""))
+            inner.add(f"{path}.{word}" if path else word)
     if not inner:
         return tensors
 

@@ -214,7 +214,7 @@ class Trainer:
         model = self.model(step.model_version, step.model_digest)
         if self._description is None:
             return ()
-        # The marks can miss a write to a few values. The job must not complete with one.
+        # The marks can miss a swap of a few values. The job must not complete with one.
         reads_all = step.round + 1 == self.backend.info.rounds and not self._has_hashed_at_end
         tensors = self._guard.check(module, model, self._description.frozen, reads_all)
         self._has_hashed_at_end |= reads_all

@@ -11,6 +11,7 @@ import pickle
 import re
 import sys
 import types
+import warnings
 from typing import Any, TypeVar
 
 from ._pickling import Pickler
@@ -22,6 +23,9 @@ _CODE_FIELDS = [
     ).split()
 ] + ["co_exceptiontable"]
 _CLASS_ID = re.compile("[0-9a-f]{32}")
+
+# The pickle of a tensor has such a storage.
+warnings.filterwarnings("ignore", "TypedStorage is deprecated", module=__name__)
 
 
 class _Hasher(Pickler):
@@ -52,9 +56,7 @@ class _Hasher(Pickler):
             and kind.__module__ == "torch.storage"
         ):
             torch = sys.modules["torch"]
-            data = torch.empty(0, dtype=torch.uint8).set_(
-                getattr(value, "_untyped_storage", value).cpu()
-            )
+            data = torch.empty(0, dtype=torch.uint8).set_(value.untyped().cpu())
             return str(getattr(value, "dtype", "")), hashlib.sha256(data.numpy()).digest()
         return None
 

@@ -25,12 +25,12 @@ _SEARCH_DEPTH_MAX = 4
 _SEARCH_ITEMS_MAX = 16
 """The search for large values enters containers up to this length. Longer ones stay whole."""
 _GLOBAL_GENERATORS = {
-    "Random": ("random", "_inst"),
-    "RandomState": ("numpy.random.mtrand", "_rand"),
+    "Random": ("random", "random"),
+    "RandomState": ("numpy.random", "random"),
     "Generator": ("torch", "default_generator"),
 }
-"""Module and name, by class. `from random import random` holds one, and its copies would all draw
-the same numbers."""
+"""By class: a module, and its name for the generator or for a method of it. `from random import
+random` holds one, and its copies would all draw the same numbers."""
 _CACHED_FUNCTION = type(functools.cache(abs))
 
 
@@ -39,8 +39,8 @@ class Pickler(cloudpickle.Pickler):
 
     def reducer_override(self, value: Any) -> Any:
         place = _GLOBAL_GENERATORS.get(type(value).__name__)
-        if place is not None and getattr(sys.modules.get(place[0]), place[1], None) is value:
-            return _global, place
+        if place is not None and place[0] in sys.modules and _generator(*place) is value:
+            return _generator, place
         if type(value) is _CACHED_FUNCTION and value.__module__ == "__main__":
             return _cached, (value.__wrapped__, value.cache_parameters())
         return super().reducer_override(value)
@@ -48,6 +48,11 @@ class Pickler(cloudpickle.Pickler):
 
 def _global(module: str, name: str) -> Any:
     return getattr(importlib.import_module(module), name)
+
+
+def _generator(module: str, name: str) -> Any:
+    found = _global(module, name)
+    return getattr(found, "__self__", found)
 
 
 def _cached(function: Callable[..., Any], parameters: Dict[str, Any]) -> Any:

@@ -116,9 +116,8 @@ class DurableGrid(Grid):
                     metadata,
                     time.monotonic() + metadata.ttl,
                 )
-                # Flower has no setter for the id.
                 ids[position] = sent.id
-                metadata.__dict__["_message_id"] = sent.id
+                _set_message_id(metadata, sent.id)
                 self._open[sent.id] = sent
 
         list(self._senders.map(send_to, positions))
@@ -246,3 +245,22 @@ class DurableGrid(Grid):
                 self.error_replies += 1
             return Message(error=Error(*reply["error"]), metadata=metadata)
         return Message(content=from_bytes(self._mail.load(reply["content"])), metadata=metadata)
+
+
+def _set_message_id(metadata: Metadata, message_id: str) -> None:
+    """An app may look for the reply to this id. Flower has no setter for it, so the metadata take
+    the attributes of a new object."""
+    renamed = Metadata(
+        run_id=metadata.run_id,
+        message_id=message_id,
+        src_node_id=metadata.src_node_id,
+        dst_node_id=metadata.dst_node_id,
+        reply_to_message_id=metadata.reply_to_message_id,
+        group_id=metadata.group_id,
+        created_at=metadata.created_at,
+        ttl=metadata.ttl,
+        message_type=metadata.message_type,
+        src_task_id=metadata.src_task_id,
+        dst_task_id=metadata.dst_task_id,
+    )
+    vars(metadata).update(vars(renamed))
