@@ -4,7 +4,7 @@ import os
 
 import torch
 from torch.utils.data import DataLoader, DistributedSampler
-from toy_training import Classifier, Points, note, save_whole
+from toy_training import Classifier, Points, device, note, save_whole
 
 import raftgrid
 
@@ -12,7 +12,7 @@ import raftgrid
 def script(ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, seed=1, **traps):
     """traps: `noise`, `accumulation`, `forgets`, `ddp`, and arguments of the loader."""
     torch.manual_seed(seed)
-    model = Classifier(dtype, dropout=0.0 if sgd else 0.2)
+    model = Classifier(dtype, dropout=0.0 if sgd else 0.2).to(device())
     is_distributed = "RANK" in os.environ
     if is_distributed:
         torch.distributed.init_process_group("gloo")

@@ -10,9 +10,14 @@ from torch.utils._pytree import tree_leaves, tree_map_only
 from torch.utils.backend_registration import _setup_privateuseone_for_python_backend
 
 _setup_privateuseone_for_python_backend("sim")
+_generator = torch.Generator()
+"""Like a GPU, the device has its own random numbers."""
+torch.sim.manual_seed_all = _generator.manual_seed
+torch.sim.get_rng_state = _generator.get_state
+torch.sim.set_rng_state = _generator.set_state
 DEVICE = torch.device("sim:0")
 traffic = Counter()
-"""Bytes `to host` and `to device`, and the `waits` for a single value."""
+"""Bytes `to host` and `to device`, and the `waits` for a value or a stream."""
 _READS_A_VALUE = (torch.ops.aten._local_scalar_dense.default, torch.ops.aten.is_nonzero.default)
 
 
@@ -41,7 +46,7 @@ class OnDevice(torch.Tensor):
         goes_to_host = options.pop("device", DEVICE).type == "cpu"
         traffic["waits"] += operation in _READS_A_VALUE
         contents, options = tree_map_only(cls, _content, (args, options))
-        result = operation(*contents, **options)
+        result = _compute(operation, contents, options)
         if goes_to_host:
             traffic["to host"] += args[0].nbytes
             return result
@@ -52,6 +57,17 @@ class OnDevice(torch.Tensor):
 
 def to_device(tensor):
     return tensor.to(DEVICE)
+
+
+def _compute(operation, args, options):
+    if torch.Tag.nondeterministic_seeded not in operation.tags:
+        return operation(*args, **options)
+    of_host = torch.get_rng_state()
+    torch.set_rng_state(_generator.get_state())
+    result = operation(*args, **options)
+    _generator.set_state(torch.get_rng_state())
+    torch.set_rng_state(of_host)
+    return result
 
 
 def _content(tensor):
@@ -78,3 +94,11 @@ _library.impl("empty.memory_format", _empty, "PrivateUse1")
 _library.impl("empty_strided", _empty_strided, "PrivateUse1")
 _library.impl("_copy_from", _copy, "PrivateUse1")
 torch.serialization.add_safe_globals([to_device])
+
+
+class _Stream:
+    def synchronize(self):
+        traffic["waits"] += 1
+
+
+torch.accelerator.current_stream = lambda device=None: _Stream()

@@ -63,7 +63,8 @@ class Simulated(torch.Tensor):
 def simulated(monkeypatch):
     monkeypatch.setattr(Simulated, "stream", stream := Stream())
     monkeypatch.setattr(gpu_copies, "_pinned", stream.pinned)
-    monkeypatch.setattr(torch.cuda, "current_stream", lambda device: stream)
+    monkeypatch.setattr(torch.accelerator, "current_stream", lambda device: stream)
+    monkeypatch.setattr(gpu_copies, "_is_on_gpu", lambda tensor: tensor.is_cuda)
     return types.SimpleNamespace(
         put=lambda tensor: tensor.clone().as_subclass(Simulated),
         get=lambda tensor: tensor.as_subclass(torch.Tensor),

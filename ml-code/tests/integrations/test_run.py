@@ -16,7 +16,7 @@ import torch
 from forked_jobs import assert_same_files, fork
 from torch import nn
 from torch.utils.data import DataLoader, random_split
-from toy_training import Points, note
+from toy_training import Points, device, note, on_device, save_whole
 
 import raftgrid
 from raftgrid import RaftgridError, ScriptRefused
@@ -30,13 +30,13 @@ from raftgrid.selftest._folder_job import AFTER_END
 def begin(**options):
     """Returns a run, its model, and a function that makes one update."""
     torch.manual_seed(0)
-    model = nn.Sequential(nn.Linear(3, 3), nn.BatchNorm1d(3), nn.Linear(3, 1))
+    model = nn.Sequential(nn.Linear(3, 3), nn.BatchNorm1d(3), nn.Linear(3, 1)).to(device())
     optimizer = torch.optim.Adam(model.parameters(), 0.1)
     run = raftgrid.Run(model, optimizer, **{"every": 2, **options})
 
     def update():
         optimizer.zero_grad()
-        loss = (model(torch.randn(4, 3)) - run.shard - 1).square().mean()
+        loss = (model(torch.randn(4, 3).to(device())) - run.shard - 1).square().mean()
         loss.backward()
         optimizer.step()
         return loss.item()
@@ -49,12 +49,12 @@ def endless_with_break(_):
     for step in run.batches(itertools.count()):
         if step % 5 == 0:
             run.sync()
-            torch.save(model.state_dict(), f"step-{step}.pt")
+            save_whole(model, f"step-{step}.pt")
         update()
         if step == 12:
             break
     run.sync()
-    torch.save(model.state_dict(), "final.pt")
+    save_whole(model, "final.pt")
 
 
 def two_phases_with_means(_):
@@ -67,39 +67,42 @@ def two_phases_with_means(_):
         for _ in run.batches(zip(range(4), "abcd")):
             loss = update()
         note("means.txt", before, offset, run.mean(loss))
-    torch.save(model.state_dict(), "final.pt")
+    save_whole(model, "final.pt")
 
 
 def updates_by_hand_with_average(_):
     torch.manual_seed(0)
     model = nn.Linear(3, 1)
-    average = copy.deepcopy(model).requires_grad_(False)
+    average = copy.deepcopy(model).requires_grad_(False).to(device())
+    model.to(device())
     generator = np.random.default_rng(0)
     run = raftgrid.Run(model, every=2, average=average, generator=generator)
     for _ in run.batches(range(15)):
         model.weight.data += generator.random() * run.shard
         average.weight.lerp_(model.weight.data, 0.5)
     assert average.weight.min() > 1, "it has learned from shard 1"
-    torch.save(average.state_dict(), "final.pt")
+    save_whole(average, "final.pt")
 
 
 def two_models_and_a_loss_with_parameters(_):
     torch.manual_seed(0)
-    models = [nn.Linear(3, 3), nn.Linear(3, 1)]
-    scale = torch.ones((), requires_grad=True)
+    models = [nn.Linear(3, 3).to(device()), nn.Linear(3, 1).to(device())]
+    scale = torch.ones(()).to(device()).requires_grad_()
     optimizers = [torch.optim.Adam([*each.parameters(), scale], 0.1) for each in models]
     run = raftgrid.Run(models, optimizers, every=2)
     for _ in run.batches(range(15)):
         for optimizer in optimizers:
             optimizer.zero_grad()
-            (scale * models[1](models[0](torch.randn(3))) - run.shard).square().backward()
+            hidden = models[0](torch.randn(3).to(device()))
+            (scale * models[1](hidden) - run.shard).square().backward()
             optimizer.step()
-    torch.save([*models, scale], "final.pt")
+    save_whole(nn.ModuleList(models), "final.pt")
+    torch.save(scale.cpu(), "scale.pt")
 
 
 def counts_in_a_tensor_and_breaks_at_the_top(_):
     run, model, update = begin()
-    count = run.state.setdefault("count", torch.zeros(1))
+    count = run.state.setdefault("count", torch.zeros(1).to(device()))
     for step in run.batches(itertools.count()):
         if step == 12:
             break
@@ -107,7 +110,8 @@ def counts_in_a_tensor_and_breaks_at_the_top(_):
         count += 1
     run.sync()
     note("losses.txt", loss)
-    torch.save([model, run.state], "final.pt")
+    note("count.txt", run.state["count"].item())
+    save_whole(model, "final.pt")
 
 
 def one_shard_is_much_longer(_):
@@ -116,7 +120,7 @@ def one_shard_is_much_longer(_):
         for _ in run.batches(range(40 if run.shard else 2)):
             loss = update()
         note("losses.txt", loss)
-    torch.save(model.state_dict(), "final.pt")
+    save_whole(model, "final.pt")
 
 
 def another_shard_ends_first(_):
@@ -126,7 +130,7 @@ def another_shard_ends_first(_):
         if run.shard and run.position == 4:
             run.sync()
             break
-    torch.save(model.state_dict(), "final.pt")
+    save_whole(model, "final.pt")
 
 
 @pytest.mark.parametrize(
@@ -142,7 +146,9 @@ def another_shard_ends_first(_):
     ],
     ids=lambda it: getattr(it, "__name__", ""),
 )
-def test_ordinary_loops_survive_kills_and_end_with_one_model(jobs, script, kills):
+@pytest.mark.parametrize("place", ["cpu", pytest.param("device", marks=pytest.mark.campaign)])
+def test_ordinary_loops_survive_kills_and_end_with_one_model(jobs, script, kills, place):
+    script = on_device(script) if place == "device" else script
     calm = jobs.port(script, 2)
     assert_same_files(calm.folders[0], jobs.port(script, 2, [*kills, AFTER_END]).folders[0])
     for path in calm.folders[0].glob("losses.txt"):

@@ -1,6 +1,8 @@
 """The data and the network of the scripts in the tests."""
 
+import importlib
 import os
+import sys
 
 import torch
 from torch import nn
@@ -35,8 +37,24 @@ class Classifier(nn.Module):
     def forward(self, x, labels, row):
         if self.training:
             note("rows.txt", *row.tolist())
-        scores = self.layers(x.to(self.layers[0].weight.dtype))
-        return {"loss": nn.functional.cross_entropy(scores.float(), labels)}
+        weight = self.layers[0].weight
+        scores = self.layers(x.to(weight.dtype).to(weight.device))
+        return {"loss": nn.functional.cross_entropy(scores.float(), labels.to(weight.device))}
+
+
+def device():
+    """Returns the simulated device if `on_device` has made one, and else the CPU."""
+    return torch.accelerator.current_accelerator() if "simulated_device" in sys.modules else "cpu"
+
+
+def on_device(script):
+    """Returns a script that runs `script` with a simulated device."""
+
+    def run(*args, **options):
+        importlib.import_module("simulated_device")
+        script(*args, **options)
+
+    return run
 
 
 def is_first_rank():
@@ -47,7 +65,7 @@ def save_whole(model, name):
     """All ranks must call it, because FSDP2 may have sharded the model."""
     whole = get_model_state_dict(model, options=StateDictOptions(full_state_dict=True))
     if is_first_rank():
-        torch.save(whole, name)
+        torch.save({key: tensor.cpu() for key, tensor in whole.items()}, name)
 
 
 def note(name, *values):

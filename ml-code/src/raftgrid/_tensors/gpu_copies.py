@@ -4,7 +4,8 @@ The copies are asynchronous, and go through one pinned buffer. The host waits wh
 full, and at the end of a batch. It also converts the dtypes, so the GPU never holds a widened
 tensor.
 
-Tensors that aren't on a GPU never touch the buffer. The tests simulate the GPU.
+A GPU is any device of `torch.accelerator`. Other tensors never touch the buffer. The tests
+simulate the GPU.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ class Batch:
     def to_device(self, tensor: Any, like: Any) -> Any:
         """Returns a copy with the GPU and the dtype of `like`. If that is on no GPU, or `tensor` is
         on one already, it returns `tensor`."""
-        if not _is_staged(like) or tensor.is_cuda:
+        if not _is_staged(like) or _is_on_gpu(tensor):
             return tensor
         found = like.new_empty(tensor.shape)
         self.copy(found, tensor)
@@ -99,7 +100,7 @@ class Batch:
         import torch
 
         for device in self._devices:
-            torch.cuda.current_stream(device).synchronize()
+            torch.accelerator.current_stream(device).synchronize()
         for on_host, slot in self._arriving:
             on_host.copy_(slot)
         self._used_bytes = 0
@@ -107,9 +108,20 @@ class Batch:
         self._arriving = []
 
 
+def gpu_kind() -> str:
+    """Returns the type of this machine's GPUs, such as "cuda", or "" if it has none."""
+    import torch
+
+    return torch.accelerator.current_accelerator().type if torch.accelerator.is_available() else ""
+
+
+def _is_on_gpu(tensor: Any) -> bool:
+    return not tensor.is_cpu and tensor.device.type == gpu_kind()
+
+
 def _is_staged(tensor: Any) -> bool:
     """Returns False also for tensors that aren't one block of memory, such as a DTensor."""
-    return tensor.is_cuda and not (
+    return _is_on_gpu(tensor) and not (
         tensor.is_sparse or tensor.is_quantized or hasattr(tensor, "__tensor_flatten__")
     )
 
@@ -125,4 +137,7 @@ def _pinned(size_bytes: int) -> Any:
     import torch
 
     with torch.inference_mode(False):  # later batches may write to it outside of that mode
-        return torch.empty(size_bytes, dtype=torch.uint8, device="cpu", pin_memory=True)
+        try:
+            return torch.empty(size_bytes, dtype=torch.uint8, device="cpu", pin_memory=True)
+        except RuntimeError:  # not every kind of device can pin memory
+            return torch.empty(size_bytes, dtype=torch.uint8, device="cpu")

@@ -83,13 +83,21 @@ class Declared:
         """An object that a changed script has added keeps its state."""
         for name, each in self._stateful.items():
             if name in state["objects"]:
-                each.load_state_dict(state["objects"][name])
+                each.load_state_dict(_in_place(each, state["objects"][name]))
         for name, new in self._settings.items():
             old = state["settings"].get(name, new)
             _settings.apply_changes(self._stateful[name], old, new, self._stateful.values())
         restored = _assign(self._restored, state["values"])
         self.values.clear()
         self.values.update(restored)
+
+
+def _in_place(declared: Any, stored: Any) -> Any:
+    """Returns the state to load. An optimizer keeps its tensors, because a CUDA graph has their
+    addresses."""
+    if not isinstance(declared, torch.optim.Optimizer) or "state" not in stored:
+        return stored
+    return {**stored, "state": _assign(declared.state_dict()["state"], stored["state"])}
 
 
 def _assign(old: Any, new: Any) -> Any:
@@ -102,13 +110,20 @@ def _assign(old: Any, new: Any) -> Any:
     elif isinstance(old, list) and isinstance(new, list):
         old[:] = [*map(_assign, old, new), *new[len(old) :]]
     elif _is_same_kind_of_array(old, new):
-        old[...] = new
+        _copy(old, new)
     elif isinstance(old, set) and isinstance(new, set):
         old.clear()
         old.update(new)
     else:
         return new
     return old
+
+
+def _copy(target: Any, source: Any) -> None:
+    if isinstance(target, torch.Tensor):
+        target.copy_(source)
+    else:
+        np.copyto(target, source)
 
 
 def _is_same_kind_of_array(old: Any, new: Any) -> bool:

@@ -8,6 +8,8 @@ from typing import Any, Dict, Mapping
 import numpy as np
 import torch
 
+from .._tensors import gpu_copies
+
 States = Dict[str, Any]
 KINDS = (torch.Generator, np.random.Generator, np.random.RandomState, random.Random)
 
@@ -15,18 +17,23 @@ KINDS = (torch.Generator, np.random.Generator, np.random.RandomState, random.Ran
 def capture(own: Mapping[str, Any]) -> States:
     """Returns the states of the global generators, and of those in `own`."""
     states = {name: _get(generator) for name, generator in _with_globals(own).items()}
-    if torch.cuda.is_initialized():
-        states["global cuda"] = torch.cuda.get_rng_state()
+    if kind := gpu_copies.gpu_kind():
+        gpu = torch.get_device_module(kind)
+        # Reading the state would start a GPU that the script doesn't use.
+        is_used = not hasattr(gpu, "is_initialized") or gpu.is_initialized()
+        if is_used:
+            states[f"global {kind}"] = gpu.get_rng_state()
     return states
 
 
 def restore(states: States, own: Mapping[str, Any]) -> None:
-    """Undoes `capture`."""
+    """Undoes `capture`. A shard may have moved to a machine with another kind of GPU, or none."""
     for name, generator in _with_globals(own).items():
         if name in states:
             _set(generator, states[name])
-    if "global cuda" in states:
-        torch.cuda.set_rng_state(states["global cuda"])
+    kind = gpu_copies.gpu_kind()
+    if f"global {kind}" in states:
+        torch.get_device_module(kind).set_rng_state(states[f"global {kind}"])
 
 
 def of_loader(loader: Any, path: str = "loader") -> Dict[str, Any]:

@@ -142,9 +142,8 @@ class Weights:
         for name, value in state["tensors"].items():
             _local(tensors[name]).copy_(value)
         for name, parameter in self._parameters().items():
-            gradient = state["gradients"][name]
             parameter.requires_grad_(state["requires_grad"][name])
-            parameter.grad = None if gradient is None else gradient.to(parameter.device)
+            _load_gradient(parameter, state["gradients"][name])
         for name, each in self._module.named_modules():
             each.training = state["training"].get(name, each.training)
 
@@ -159,6 +158,17 @@ def _gradient(parameter: torch.Tensor) -> Optional[torch.Tensor]:
     """Those of FSDP2 are views of one buffer, which PyTorch can't save."""
     gradient = parameter.grad
     return gradient.clone() if torch_module.is_sharded(gradient) else gradient
+
+
+def _load_gradient(parameter: torch.Tensor, stored: Optional[torch.Tensor]) -> None:
+    """Keeps the tensor if it can, because a CUDA graph has its address."""
+    own = parameter.grad
+    if stored is None:
+        parameter.grad = None
+    elif own is None or own.is_sparse or stored.is_sparse:
+        parameter.grad = stored.to(parameter.device)
+    else:
+        _local(own).copy_(_local(stored))
 
 
 def _local(tensor: torch.Tensor) -> torch.Tensor:
