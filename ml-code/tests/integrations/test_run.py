@@ -15,6 +15,7 @@ import plain_script
 import torch
 from forked_jobs import assert_same_files, fork
 from torch import nn
+from torch.testing._internal.two_tensor import TwoTensor
 from torch.utils.data import DataLoader, random_split
 from toy_training import Points, device, note, on_device, save_whole
 
@@ -308,3 +309,23 @@ def test_a_resumed_script_can_change_its_learning_rate():
     assert scheduler.optimizer.param_groups[0]["lr"] == 1.0
     scheduler.step()
     assert scheduler.get_last_lr() == [0.5]
+
+
+def has_a_tensor_subclass(_, trains_it=False, changes_it=False):
+    """Libraries for quantized weights use such wrappers."""
+    torch.manual_seed(0)
+    model = nn.Linear(3, 1)
+    model.base = nn.Parameter(TwoTensor(torch.ones(4), torch.ones(4)), requires_grad=trains_it)
+    run = raftgrid.Run(model, every=2)
+    for _ in run.batches(range(6)):
+        model.weight.data += run.shard
+        model.base.b.data[1] += changes_it
+    torch.save(model.weight, "final.pt")
+
+
+def test_a_frozen_tensor_subclass_works_and_a_trained_one_is_refused_by_name(jobs):
+    assert_same_files(*jobs.port(has_a_tensor_subclass, 2, [1]).folders.values())
+    with pytest.raises(RaftgridError, match="`base` is a TwoTensor.*requires_grad_"):
+        jobs.port(has_a_tensor_subclass, 1, trains_it=True)
+    with pytest.raises(RaftgridError, match="`base.b` has changed"):
+        jobs.port(has_a_tensor_subclass, 1, changes_it=True)

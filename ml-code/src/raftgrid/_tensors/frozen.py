@@ -122,6 +122,7 @@ class FrozenFile(tensor_file.File):
     TensorFileError."""
 
     def __init__(self, tensors: Tensors) -> None:
+        tensors = _flattened(tensors)
         # Wide elements come first, so that each tensor is aligned.
         names = sorted(tensors, key=lambda name: (-tensors[name].element_size(), name.encode()))
         self._tensors = [tensors[name] for name in names]
@@ -234,10 +235,20 @@ def check_not_trained(tensors: Tensors) -> None:
 
 
 def _own_parts(tensors: Tensors) -> Tensors:
-    return {
+    own = {
         name: each.to_local() if torch_module.is_sharded(each) else each
         for name, each in tensors.items()
     }
+    return _flattened(own)
+
+
+def _flattened(tensors: Tensors) -> Tensors:
+    """Replaces a tensor subclass by its parts, with names such as `weight.scale`."""
+    flat: Tensors = {}
+    for name, tensor in tensors.items():
+        parts = {f"{name}.{part}": it for part, it in torch_module.inner_tensors(tensor).items()}
+        flat.update(_flattened(parts) if parts else {name: tensor})
+    return flat
 
 
 def _marks(tensors: Tensors) -> Dict[str, Any]:

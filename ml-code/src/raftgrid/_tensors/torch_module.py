@@ -128,6 +128,15 @@ def is_sharded(tensor: Any) -> bool:
     return hasattr(tensor, "device_mesh")
 
 
+def inner_tensors(tensor: Any) -> Dict[str, Any]:
+    """Returns the parts of a tensor subclass that has no memory of its own, such as the integers
+    and the scales of a quantized weight. Other tensors have none, and neither has a DTensor."""
+    if is_sharded(tensor) or not hasattr(tensor, "__tensor_flatten__"):
+        return {}
+    names, _ = tensor.__tensor_flatten__()
+    return {name: getattr(tensor, name) for name in names}
+
+
 def reshard(module: Any) -> None:
     """After a forward pass without a backward pass, FSDP2 keeps whole copies in the place of some
     parameters. A new model would be loaded into these, and get lost."""
@@ -252,6 +261,11 @@ def _array(name: str, tensor: Any, batch: gpu_copies.Batch) -> np.ndarray:
         tensor = tensor.full_tensor()
         if not is_first:
             return _like(tensor, is_parameter=True)
+    if inner_tensors(tensor):
+        raise TensorFileError(
+            f"tensor `{name}` is a {type(tensor).__name__}, whose parts can't be averaged: "
+            "freeze it with requires_grad_(False), or train a plain tensor in its place"
+        )
     is_narrow = tensor.is_floating_point() and tensor.element_size() < 4
     on_host = batch.to_host(tensor, torch.float32 if is_narrow else None)
     try:
