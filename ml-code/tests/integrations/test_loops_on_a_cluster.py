@@ -19,6 +19,8 @@ import toy_training, torch
 options = ast.literal_eval(sys.argv[2])
 mark = options.pop("mark", None)
 puts = options.pop("puts", False)
+if options.pop("has_own_rows", False):
+    options["rows"] = 40 + int(os.environ["RAFTGRID_TASK"][-1])
 batches = []
 
 def before_forward(module, _):
@@ -94,6 +96,13 @@ def test_forgotten_state_pauses_the_job_at_its_first_restart(trainings):
     assert job["phase"] == "paused" and "repeated round 1 with another result" in job["reason"]
     assert trainings.resume("forgets")["phase"] == "completed"
     assert trainings.grid.run("job", "audit", "forgets", check=False).returncode == 3
+
+
+@pytest.mark.campaign
+def test_trainers_with_different_data_are_refused_before_the_first_round(trainings):
+    job = trainings.train("other-data", "--shards", 2, has_own_rows=True)
+    assert (job["phase"], job["rounds_committed"]) == ("failed", 0)
+    assert "starts with another data set" in job["reason"]
 
 
 def test_a_refusal_is_not_retried(trainings):

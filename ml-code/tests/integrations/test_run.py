@@ -225,7 +225,7 @@ def ends_early_after_a_restart(_):
     "script, shards, words",
     [
         (only_main_takes_a_mean, 2, "shard 1 is at a sync between two batches, but shard 0"),
-        (splits_without_seed, 2, "shard 1 has another data set"),
+        (splits_without_seed, 2, "shard . starts with another data set"),
         (splits_without_seed, 1, "the data set differs after a restart"),
         (resumes_by_itself, 1, "remove the script's own resume"),
         (has_another_shape, 2, "shard 1: .*don't fit the model"),

@@ -126,6 +126,11 @@ class FolderBackend:
         self._folder.put(bytes(file), "state", artifact)
         return artifact
 
+    def first_value(self, name: str, own: bytes) -> bytes:
+        """Returns the value of the first process that has called it with this name."""
+        self._folder.put(own, "first", name)
+        return self._folder.get("first", name)
+
     def report_refusal(self, reason: str) -> None:
         self._folder.put(reason, job_folder.REFUSAL)
 

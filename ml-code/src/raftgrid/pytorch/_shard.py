@@ -18,7 +18,7 @@ from .._trainer.reports import metrics_json
 from .._trainer.trainer import Trainer
 from ..errors import ScriptRefused, TensorFileError
 from ..job import connect
-from . import _data, _generators, _messages, _parts
+from . import _data, _first_data, _generators, _messages, _parts
 from ._declared import Declared
 from ._files import Output
 from ._messages import Kind, Message
@@ -105,6 +105,7 @@ class Shard:
             self._refuse("run.shard_of takes a data set: write DataLoader(run.shard_of(dataset))")
         if self._is_in_job and self._fingerprint is None:
             self._fingerprint = _data.fingerprint(data)
+            self._compare_first_data()
         return _data.split(data, self.shard, self.num_shards, consecutive)
 
     def record(self, **metrics: Any) -> None:
@@ -128,6 +129,16 @@ class Shard:
         if state := self._rounds.journal.state:
             self._target = _parts.to_values(state[self._of_rank("place")])
         atexit.register(self._check_end, os.getpid())
+        self._compare_first_data()
+
+    def _compare_first_data(self) -> None:
+        """It needs the job and the data, which the script may give in either order."""
+        rounds = self._rounds
+        if rounds is None or not self._fingerprint or self._trainer.island.rank > 0:
+            return
+        if self.num_shards > 1 and rounds.round == 0 and not rounds.is_replay:
+            with self._refusals():
+                _first_data.compare(self._trainer.backend, self.shard, self._fingerprint)
 
     def _offer_weights(self) -> Weights:
         later = self._averaging.trained_later
