@@ -102,6 +102,7 @@ class Rounds(Shard, Callback):
         self._omitted_steps: List[Callable[[], None]] = []
         self._settings: List[_settings.Settings] = []
         self._is_saving = False
+        self._has_validated = False
         self._strategy: Any = None
         """None before `fit`."""
         self._early_loaders: List[_Loader] = []
@@ -120,6 +121,7 @@ class Rounds(Shard, Callback):
         if isinstance(loader, (dict, tuple)):
             self._refuse("run.loader takes one loader: join their data sets with StackDataset")
         _data.arrange_for(loader)
+        self._check_loader(loader)
         if self._strategy is not None:
             return _Loader(self._prepare(loader), self._begin_pass)
         self._early_loaders.append(_Loader(loader, self._begin_pass))
@@ -184,6 +186,7 @@ class Rounds(Shard, Callback):
             "metrics": dict(trainer.callback_metrics),
             "settings": self._settings,
             "unused optimizers": unused,
+            "has validated": self._has_validated,
         }
 
     def setup(self, trainer: Any, pl_module: Any, stage: str) -> None:
@@ -248,6 +251,9 @@ class Rounds(Shard, Callback):
         self._is_resumed_epoch = True
         trainer.callback_metrics.update(place["metrics"])
         _clear_optimizers(trainer, place["unused optimizers"])
+        self._has_validated = place["has validated"]
+        if self._has_validated:
+            _start_workers(trainer.val_dataloaders)
         schedulers = [config.scheduler for config in trainer.lr_scheduler_configs]
         for optimizer, old, new in zip(trainer.optimizers, place["settings"], self._settings):
             _settings.apply_changes(optimizer, old, new, schedulers)
@@ -282,6 +288,7 @@ class Rounds(Shard, Callback):
             self._end_round(trainer, Kind.STEPS)
 
     def on_validation_start(self, trainer: Any, pl_module: Any) -> None:
+        self._has_validated = True
         if self._updates:
             self._end_round(trainer, Kind.EVALUATION)
 
@@ -325,6 +332,15 @@ class Rounds(Shard, Callback):
         self.record(**trainer.callback_metrics)
         self._sync(kind)
         trainer.should_stop = trainer.should_stop or self._has_ended
+
+
+def _start_workers(loaders: Any) -> None:
+    """loaders: one, or lists and dicts of them."""
+    if isinstance(loaders, (dict, list, tuple)):
+        for each in loaders.values() if isinstance(loaders, dict) else loaders:
+            _start_workers(each)
+    else:
+        start_persistent_workers(loaders)
 
 
 def _clear_optimizers(trainer: Any, numbers: List[int]) -> None:

@@ -1,6 +1,7 @@
 """Runs a function as the script of a job. Its processes are forks, which needn't import PyTorch."""
 
 import atexit
+import logging
 import os
 import socket
 import sys
@@ -94,6 +95,16 @@ class Jobs:
         assert job.kills == len(kills)
         assert job.ledger.get(job_folder.MISMATCH) is None
         return job
+
+
+def logged(script):
+    """Returns a script that writes the warnings of raftgrid into the file `log`."""
+
+    def run(*args, **options):
+        logging.getLogger("raftgrid").addHandler(logging.FileHandler("log"))
+        script(*args, **options)
+
+    return run
 
 
 def assert_same_files(one, other):

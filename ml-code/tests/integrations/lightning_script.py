@@ -57,7 +57,7 @@ class ShardedModule(Module):
 
 
 def script(ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, **traps):
-    """traps: `noise`, `plateau`, `patience`, `resumes`, `frozen`, `mesh` for a
+    """traps: `noise`, `plateau`, `patience`, `resumes`, `frozen`, `loader`, `mesh` for a
     `ModelParallelStrategy`, and arguments of the `Trainer`."""
     L.seed_everything(1)
     if mesh := traps.pop("mesh", None):
@@ -67,14 +67,17 @@ def script(ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, *
     data = Points(rows, noise=traps.pop("noise", 0.0))
     best = ModelCheckpoint(monitor="held_out")
     callbacks = [best, EarlyStopping("held_out", patience=traps.pop("patience", 99))]
-    loader = DataLoader(data, batch_size=4, shuffle=True)
+    workers = traps.pop("loader", {})
+    options = {"batch_size": 4, "shuffle": True, **workers}
+    loader = DataLoader(data, **options)
     checkpoint = None
     if ported:
         run = Rounds(model, every=every)
-        loader = run.loader(DataLoader(run.shard_of(data), batch_size=4, shuffle=True))
+        loader = run.loader(DataLoader(run.shard_of(data), **options))
         callbacks.append(run)
         checkpoint = run.checkpoint if traps.pop("resumes", True) else None
     trainer = L.Trainer(max_epochs=epochs, callbacks=callbacks, **QUIET, **traps)
-    trainer.fit(model, loader, DataLoader(Points(32, seed=1), batch_size=32), ckpt_path=checkpoint)
+    held_out = DataLoader(Points(32, seed=1), batch_size=32, **workers)
+    trainer.fit(model, loader, held_out, ckpt_path=checkpoint)
     note("best.txt", Path(best.best_model_path).name, Path(best.best_model_path).exists())
     save_whole(model.classifier, "final.pt")

@@ -4,14 +4,13 @@ import pytest
 
 pytest.importorskip("torch")
 
-import logging
 from unittest import mock
 
 import lightning_script
 import plain_script
 import torch
 import trainer_script
-from forked_jobs import assert_same_files
+from forked_jobs import assert_same_files, logged
 from lightning.pytorch.strategies import FSDPStrategy
 from toy_training import save_whole
 
@@ -141,9 +140,6 @@ def test_three_ranks_of_a_framework_keep_their_bits(jobs, script, options):
 
 @pytest.mark.campaign
 def test_three_ranks_without_the_wrapper_get_a_warning(jobs):
-    def script(ported):
-        logging.getLogger("raftgrid").addHandler(logging.FileHandler("log"))
-        wide_layers(ported, hands_over_wrapper=False)
-
-    log = (jobs.port(script, 1, ranks=3).folders[0] / "log").read_text()
+    job = jobs.port(logged(wide_layers), 1, ranks=3, hands_over_wrapper=False)
+    log = (job.folders[0] / "log").read_text()
     assert log.count("give raftgrid the DistributedDataParallel wrapper") == 1

@@ -18,6 +18,7 @@ from torch import nn
 from torch.testing._internal.two_tensor import TwoTensor
 from torch.utils.data import DataLoader, random_split
 from toy_training import Points, device, note, on_device, save_whole
+from tqdm import tqdm
 
 import raftgrid
 from raftgrid import RaftgridError, ScriptRefused
@@ -329,3 +330,17 @@ def test_a_frozen_tensor_subclass_works_and_a_trained_one_is_refused_by_name(job
         jobs.port(has_a_tensor_subclass, 1, trains_it=True)
     with pytest.raises(RaftgridError, match="`base.b` has changed"):
         jobs.port(has_a_tensor_subclass, 1, changes_it=True)
+
+
+def test_a_loader_inside_a_progress_bar_keeps_its_generator_and_its_workers(jobs):
+    def script(ported):
+        run, model, update = begin()
+        generator = torch.Generator().manual_seed(0)
+        workers = {"num_workers": 1, "persistent_workers": True}
+        loader = DataLoader(range(4), shuffle=True, generator=generator, **workers)
+        for _ in range(3):
+            for row in run.batches(tqdm(loader, disable=True)):
+                note("rows.txt", row, update())
+        save_whole(model, "final.pt")
+
+    assert_same_files(jobs.original(script), jobs.port(script, 1, [3, 5]).folders[0])

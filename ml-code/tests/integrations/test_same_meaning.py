@@ -8,7 +8,7 @@ import lightning_script
 import plain_script
 import torch
 import trainer_script
-from forked_jobs import assert_same_files
+from forked_jobs import assert_same_files, logged
 from torch.utils.data import default_collate
 from toy_training import Classifier, Points, batches_of
 
@@ -70,7 +70,6 @@ TRAPS = [
     ("plain", {"accumulation": 3, "noise": 0.1, "every": 2}),
     ("plain", {"generator": torch.Generator().manual_seed(3)}),
     ("plain", {"num_workers": 1, "noise": 0.1}),
-    ("plain", {"num_workers": 1, "persistent_workers": True}),
     ("trainer", {"collator": mask, "noise": 0.1, "save_only_model": True}),
     ("trainer", {"dataloader_num_workers": 1, "noise": 0.1, "save_strategy": "best"}),
     ("trainer", {"gradient_accumulation_steps": 3, "every": 2, "eval_on_start": True}),
@@ -90,6 +89,24 @@ TRAPS = [
 def test_one_shard_equals_the_original_at_each_trap_of_a_resume(jobs, name, options):
     port = jobs.port(SCRIPTS[name], 1, [3, 5, AFTER_END], **options)
     assert_same_files(jobs.original(SCRIPTS[name], **options), port.folders[0])
+
+
+PERSISTENT = {"num_workers": 1, "persistent_workers": True}
+
+
+@pytest.mark.parametrize(
+    "name, options",
+    [
+        ("plain", PERSISTENT),
+        ("trainer", {f"dataloader_{name}": value for name, value in PERSISTENT.items()}),
+        ("lightning", {"loader": PERSISTENT}),
+    ],
+    ids=list(SCRIPTS),
+)
+def test_persistent_workers_keep_their_order_and_get_a_warning(jobs, name, options):
+    folder = jobs.port(logged(SCRIPTS[name]), 1, [6], **options).folders[0]
+    assert_same_files(jobs.original(SCRIPTS[name], **options), folder)
+    assert "write persistent_workers=False" in (folder / "log").read_text()
 
 
 @pytest.mark.parametrize("name", ["trainer", "lightning"])

@@ -78,6 +78,7 @@ class Cursor:
 def start_persistent_workers(loader: Any) -> None:
     """Only the first pass over such a loader draws a seed for its workers. Call it before a new
     process continues with a later pass."""
+    loader = _generators.unwrapped(loader)
     if getattr(loader, "persistent_workers", False):
         generators = _generators.of_loader(loader)
         before = _generators.capture(generators)

@@ -86,7 +86,7 @@ def split(data: Any, shard: int, num_shards: int, consecutive: Optional[bool] = 
 
 def arrange_for(loader: Any) -> None:
     """See `Rows`."""
-    loader = getattr(loader, "iterable", loader)  # inside of tqdm
+    loader = _generators.unwrapped(loader)
     if not isinstance(loader, DataLoader) or not isinstance(loader.dataset, Rows):
         return
     sampler = getattr(loader.batch_sampler or loader, "sampler", None)

@@ -36,8 +36,14 @@ def restore(states: States, own: Mapping[str, Any]) -> None:
         torch.get_device_module(kind).set_rng_state(states[f"global {kind}"])
 
 
+def unwrapped(loader: Any) -> Any:
+    """Returns the loader inside of a progress bar of tqdm."""
+    return getattr(loader, "iterable", loader)
+
+
 def of_loader(loader: Any, path: str = "loader") -> Dict[str, Any]:
     """Returns the generators that a DataLoader and its samplers were given."""
+    loader = unwrapped(loader)
     generator = getattr(loader, "generator", None)
     found = {path: generator} if isinstance(generator, KINDS) else {}
     for name in ("sampler", "batch_sampler"):

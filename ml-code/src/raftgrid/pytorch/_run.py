@@ -218,6 +218,8 @@ class Run(Shard):
     def _batches(self, loader: Any) -> Iterator[Any]:
         loop = self._begin_loop()
         if loop is None:
+            if self._target is not None:
+                start_persistent_workers(loader)
             return
         cursor = self._open(loader, loop)
         self._cursor = cursor
@@ -232,6 +234,7 @@ class Run(Shard):
             self._keep_final(self._place(loop, cursor))
 
     def _open(self, loader: Any, loop: _Path) -> Cursor:
+        self._check_loader(loader)
         cursor = Cursor(loader, self._declared.generators)
         self._loader_generators.attach(loop[-1], loader)
         if self._has_skipped_epochs:

@@ -52,7 +52,7 @@ class Shard:
         """The place of the stored state in the loop, until the script has reached it."""
         self._fingerprint: Optional[List[float]] = None
         self._metrics: Dict[str, List[Any]] = {}
-        self._has_warned_of_equal_batches = False
+        self._warnings: set[str] = set()
         info = self._trainer.backend.info
         self._is_in_job = not self._trainer.is_local and info.num_shards > 0
         self._folder = Path.cwd()
@@ -153,12 +153,26 @@ class Shard:
         messages = self._exchange(Message(kind, self._updates))
         self._updates = 0
         changes = [each.change for each in messages if each.change]
-        if len(set(changes)) < len(changes) and not self._has_warned_of_equal_batches:
-            self._has_warned_of_equal_batches = True
-            _log.warning(
-                "raftgrid: several shards train on the same batches: "
+        if len(set(changes)) < len(changes):
+            self._warn_once(
+                "several shards train on the same batches: "
                 "use run.shard_of(dataset), or add run.shard to the seed of the data"
             )
+
+    def _check_loader(self, loader: Any) -> None:
+        """The generators of a loader's workers are in other processes. Those that end with each
+        pass get their seeds from this one."""
+        if getattr(_generators.unwrapped(loader), "persistent_workers", False):
+            self._warn_once(
+                "a restart can't restore the random numbers of persistent workers: "
+                "write persistent_workers=False if the data set or collate_fn draws any, "
+                "and for the validation of a plain loop"
+            )
+
+    def _warn_once(self, text: str) -> None:
+        if self._is_in_job and self._trainer.island.rank == 0 and text not in self._warnings:
+            self._warnings.add(text)
+            _log.warning("raftgrid: %s", text)
 
     def _exchange(self, own: Message) -> List[Message]:
         """Returns the messages of all shards, or only `own` if there are no more rounds."""
