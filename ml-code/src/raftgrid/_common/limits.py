@@ -51,6 +51,8 @@ PROBLEM_CHARACTERS_MAX = 2048
 """Length of what a trainer reports about its script."""
 SKETCHED_VALUES = 4096
 """About so many values of each tensor measure how far a replay is from the accepted step."""
+REMEMBERED_PASSES = 100
+"""A script that loads its own snapshot of one of so many last epochs is noticed."""
 EMPTY_LOOPS_MAX = 1000
 """Loops that the main shard may begin after the end of its job."""
 SAMPLED_ROWS = 8

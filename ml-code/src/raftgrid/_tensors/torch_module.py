@@ -128,6 +128,11 @@ def is_sharded(tensor: Any) -> bool:
     return hasattr(tensor, "device_mesh")
 
 
+def local(tensor: Any) -> Any:
+    """Returns a view of the values that this rank has."""
+    return tensor.detach().to_local() if is_sharded(tensor) else tensor.detach()
+
+
 def inner_tensors(tensor: Any) -> Dict[str, Any]:
     """Returns the parts of a tensor subclass that has no memory of its own, such as the integers
     and the scales of a quantized weight. Other tensors have none, and neither has a DTensor."""

@@ -7,7 +7,7 @@ from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Tupl
 
 from .._common.limits import EMPTY_LOOPS_MAX
 from ..optimizer import Optimizer
-from . import _data, _generators
+from . import _data, _generators, _own_resume
 from ._cursor import Cursor, start_persistent_workers
 from ._messages import Kind, Message
 from ._parts import Parts
@@ -109,12 +109,19 @@ class Run(Shard):
         """In the current batch."""
         self._has_unsynced_batches = False
         self._has_skipped_epochs = False
+        self._own_resume: Optional[_own_resume.OwnResume] = None
         self._loader_generators = _generators.OfLoaders()
         self._declared.add("generators of loaders", self._loader_generators)
         self._watch(self._declared.optimizers)
+        if not self._is_in_job:
+            return
+        with self._refusals():
+            self._own_resume = _own_resume.OwnResume(self._declared.as_one_module())
+        self._declared.add("own resume", self._own_resume)
         self._join()
         if self._target is not None:
             self._restore()
+            self._own_resume.note_restored()
 
     def declare(self, **named: Any) -> None:
         """Adds objects that are made after the `Run`, such as a scheduler that needs `len(loader)`,
@@ -218,9 +225,13 @@ class Run(Shard):
     def _batches(self, loader: Any) -> Iterator[Any]:
         loop = self._begin_loop()
         if loop is None:
-            if self._target is not None:
-                start_persistent_workers(loader)
+            self._skip_pass(loader)
             return
+        if len(loop) == 1 and loop[0] > 0:
+            self._warn_once(
+                "after a crash, run.batches skips the passes that are finished. If the script "
+                f"skips them too, the job ends too early: {_own_resume.ADVICE}"
+            )
         cursor = self._open(loader, loop)
         self._cursor = cursor
         try:
@@ -230,8 +241,18 @@ class Run(Shard):
                 self._cursor = None
                 self._pending_state = None
         self._sync(Kind.EPOCH)
-        if len(self._scopes) == 1:
+        if len(self._scopes) == 1 and self._own_resume is not None:
+            self._own_resume.note_end_of_pass()
             self._keep_final(self._place(loop, cursor))
+
+    def _skip_pass(self, loader: Any) -> None:
+        if self._target is None or self._own_resume is None:
+            return
+        start_persistent_workers(loader)
+        is_first_loop = len(self._scopes) == 1 and self._scopes[0].loops == 1
+        if is_first_loop:
+            with self._refusals():
+                self._own_resume.check()
 
     def _open(self, loader: Any, loop: _Path) -> Cursor:
         self._check_loader(loader)

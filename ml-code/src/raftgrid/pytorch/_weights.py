@@ -127,7 +127,7 @@ class Weights:
         known = set() if with_model else set(self._names)
         return {
             "tensors": {
-                name: _local(each).cpu()
+                name: torch_module.local(each).cpu()
                 for name, each in self._tensors().items()
                 if name not in known
             },
@@ -140,7 +140,7 @@ class Weights:
         """Call `load` first."""
         tensors = self._tensors()
         for name, value in state["tensors"].items():
-            _local(tensors[name]).copy_(value)
+            torch_module.local(tensors[name]).copy_(value)
         for name, parameter in self._parameters().items():
             parameter.requires_grad_(state["requires_grad"][name])
             _load_gradient(parameter, state["gradients"][name])
@@ -168,12 +168,7 @@ def _load_gradient(parameter: torch.Tensor, stored: Optional[torch.Tensor]) -> N
     elif own is None or own.is_sparse or stored.is_sparse:
         parameter.grad = stored.to(parameter.device)
     else:
-        _local(own).copy_(_local(stored))
-
-
-def _local(tensor: torch.Tensor) -> torch.Tensor:
-    """Returns a view of the values that this rank has."""
-    return tensor.detach().to_local() if torch_module.is_sharded(tensor) else tensor.detach()
+        torch_module.local(own).copy_(torch_module.local(stored))
 
 
 def _sample(array: np.ndarray) -> np.ndarray:

@@ -1,0 +1,64 @@
+"""Notices a script that resumes from a snapshot of its own.
+
+Without `Run.epochs`, a new process finds its place by counting passes over `Run.batches`. A script
+that skips its finished epochs too would skip them twice, and complete the job too early.
+"""
+
+from __future__ import annotations
+
+import zlib
+from typing import Any, Dict, List, Mapping, Optional
+
+import torch
+
+from .._common.limits import REMEMBERED_PASSES, SKETCHED_VALUES
+from .._tensors import gpu_copies, torch_module
+from ..errors import ScriptRefused
+
+ADVICE = "loop over run.epochs(count), and remove the script's own resume"
+
+
+class OwnResume:
+    """Remembers the model after each pass. A new process can have one of these before its loop only
+    if the script has loaded it. Make it before the job's model is loaded."""
+
+    def __init__(self, module: Any) -> None:
+        self._module = module
+        self._given = _checksum(module)
+        self._restored: Optional[int] = None
+        self._first = self._given
+        """What the first process of the shard has given."""
+        self._after_passes: List[int] = []
+
+    def note_restored(self) -> None:
+        self._restored = _checksum(self._module)
+
+    def note_end_of_pass(self) -> None:
+        self._after_passes.append(_checksum(self._module))
+        del self._after_passes[:-REMEMBERED_PASSES]
+
+    def check(self) -> None:
+        """Call it where a new process would skip its first pass. Raises ScriptRefused."""
+        loaded = {self._given} | ({_checksum(self._module)} - {self._restored})
+        if (loaded - {self._first}) & set(self._after_passes):
+            raise ScriptRefused(
+                "the script has loaded the model of a finished epoch, and run.batches would skip "
+                f"the finished epochs again: {ADVICE}"
+            )
+
+    def state_dict(self) -> Dict[str, Any]:
+        return {"first": self._first, "after passes": self._after_passes}
+
+    def load_state_dict(self, state: Mapping[str, Any]) -> None:
+        self._first = state["first"]
+        self._after_passes = list(state["after passes"])
+
+
+def _checksum(module: Any) -> int:
+    """Reads the first values that this rank has of each trained parameter."""
+    torch_module.reshard(module)
+    trained = [torch_module.local(each) for each in module.parameters() if each.requires_grad]
+    plain = [each for each in trained if not torch_module.inner_tensors(each)]
+    with gpu_copies.Batch() as batch:
+        samples = [batch.to_host(it.flatten()[:SKETCHED_VALUES], torch.float32) for it in plain]
+    return zlib.crc32(b"".join(each.numpy().tobytes() for each in samples))
