@@ -4,6 +4,11 @@ import pytest
 
 pytest.importorskip("torch")
 
+import itertools
+import os
+import subprocess
+import sys
+
 import lightning_script
 import plain_script
 import torch
@@ -20,6 +25,7 @@ SCRIPTS = {
     "trainer": trainer_script.script,
     "lightning": lightning_script.script,
 }
+ROUNDING = {torch.float32: 1e-6, torch.bfloat16: 1e-2}
 each_script = pytest.mark.parametrize("name", SCRIPTS)
 each_dtype = pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16], ids=str)
 
@@ -57,8 +63,49 @@ def test_a_sync_after_each_step_of_sgd_equals_the_mean_of_the_gradients(jobs, na
         model(**default_collate([data[row] for row in first + second]))["loss"].backward()
         optimizer.step()
     found = torch.load(job.folders[0] / "final.pt")
-    rounding = 1e-6 if dtype == torch.float32 else 1e-2
-    torch.testing.assert_close(found, model.state_dict(), rtol=0, atol=rounding)
+    torch.testing.assert_close(found, model.state_dict(), rtol=0, atol=ROUNDING[dtype])
+
+
+DDP = """
+import sys, torch
+from torch.utils.data import default_collate
+from toy_training import Classifier, Points, batches_of, save_whole
+from pathlib import Path
+
+torch.distributed.init_process_group("gloo")
+data = Points(40)
+for path in map(Path, sys.argv[1:]):
+    dtype, *folders = torch.load(path)
+    torch.manual_seed(1)
+    model = torch.nn.parallel.DistributedDataParallel(Classifier(dtype).eval())
+    optimizer = torch.optim.SGD(model.parameters(), 0.05)
+    for rows in batches_of(Path(folders[torch.distributed.get_rank()])):
+        optimizer.zero_grad()
+        model(**default_collate([data[row] for row in rows]))["loss"].backward()
+        optimizer.step()
+    save_whole(model, path.with_suffix(".pt"))
+torch.distributed.destroy_process_group()
+"""
+
+
+@pytest.mark.campaign
+def test_a_sync_after_each_step_of_sgd_equals_ddp_under_torchrun(jobs, tmp_path):
+    """Each rank gets the batches of one shard."""
+    ports = {}
+    for name, dtype in itertools.product(SCRIPTS, [torch.float32, torch.bfloat16]):
+        folders = jobs.port(SCRIPTS[name], 2, dtype=dtype, every=1, sgd=True).folders
+        path = tmp_path / f"{name}-{dtype.itemsize}"
+        torch.save([dtype, *map(str, folders.values())], path)
+        ports[path] = (dtype, torch.load(folders[0] / "final.pt"))
+    (tmp_path / "ddp.py").write_text(DDP)
+    torchrun = [sys.executable, "-m", "torch.distributed.run", "--nproc-per-node=2"]
+    on_loopback = ["--rdzv-backend=c10d", "--rdzv-endpoint=127.0.0.1:0", "--local-addr=127.0.0.1"]
+    variables = {"GLOO_SOCKET_IFNAME": "lo", "PYTHONPATH": os.path.dirname(__file__)}
+    command = [*torchrun, *on_loopback, tmp_path / "ddp.py", *ports]
+    subprocess.run(command, env=os.environ | variables, check=True)
+    for path, (dtype, found) in ports.items():
+        expected = torch.load(path.with_suffix(".pt"))
+        torch.testing.assert_close(found, expected, rtol=0, atol=ROUNDING[dtype])
 
 
 def mask(rows):
