@@ -228,3 +228,9 @@ def test_a_shard_that_stops_because_another_has_ended_says_so(jobs):
     main, other = jobs.port(logged(script), 2).folders.values()
     assert "shard 0 stops with the model of round 1" in (main / "log").read_text()
     assert "lacks the last 1 updates of shard 1" in (other / "log").read_text()
+
+
+def test_a_function_can_take_the_batches_in_the_place_of_their_loader():
+    """PyTorch's mnist prints `len(train_loader.dataset)`."""
+    batches = raftgrid.Run(Classifier()).batches(DataLoader(Points(40), batch_size=4))
+    assert (len(batches), len(batches.dataset), batches.batch_size) == (10, 40, 4)

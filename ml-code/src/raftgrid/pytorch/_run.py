@@ -36,7 +36,7 @@ class _Scope:
 
 
 class _Loop(Iterable[T]):
-    """Has the length of its items, for progress bars."""
+    """Has the length and the attributes of its loader, so a function can take it in its place."""
 
     def __init__(self, items: Any, begin: Callable[[], Iterator[T]]) -> None:
         self._items = items
@@ -47,6 +47,11 @@ class _Loop(Iterable[T]):
 
     def __len__(self) -> int:
         return len(self._items)
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        return getattr(self._items, name)
 
 
 class Run(Shard):
