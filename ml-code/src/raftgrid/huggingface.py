@@ -153,6 +153,7 @@ class TrainerRun(Shard, TrainerCallback):
         """Writes the checkpoint from which the `Trainer` takes its position."""
         args = self._host.args
         self._restore_outputs()
+        old_checkpoints = self._find_checkpoints(place["output_dir"])
         self._temporary = tempfile.TemporaryDirectory(prefix="raftgrid-resume-")
         self.checkpoint = self._trainer.island.from_first(lambda: self._temporary.name)
         args.eval_on_start = False
@@ -160,9 +161,22 @@ class TrainerRun(Shard, TrainerCallback):
         self._save_model(self.checkpoint)
         state = json.loads(place["state"])
         if best := state["best_model_checkpoint"]:
-            state["best_model_checkpoint"] = os.path.join(args.output_dir, os.path.basename(best))
+            state["best_model_checkpoint"] = os.path.join(old_checkpoints, os.path.basename(best))
         path = Path(self.checkpoint, TRAINER_STATE_NAME)
         self._trainer.island.from_first(lambda: path.write_text(json.dumps(state)))
+
+    def _find_checkpoints(self, stored: str) -> str:
+        """Returns the folder of the restored checkpoints. Many scripts put the time into
+        `output_dir`. Inside of an output of the job, it comes back under its old name. An unchanged
+        script then goes on there."""
+        assert self._rounds is not None
+        args = self._host.args
+        is_renamed = os.path.relpath(args.output_dir, self._folder) != stored
+        if not is_renamed or not self._is_in_output(stored):
+            return args.output_dir
+        if self._rounds.is_replay:
+            args.output_dir = stored
+        return stored
 
     def _save_model(self, folder: str) -> None:
         """Writes the model in the format that the `Trainer` resumes from."""
@@ -181,6 +195,7 @@ class TrainerRun(Shard, TrainerCallback):
             "step": self._host.state.global_step,
             "state": json.dumps(dataclasses.asdict(self._host.state)),
             "callbacks": json.dumps([each.state() for each in self._stateful_callbacks()]),
+            "output_dir": os.path.relpath(self._host.args.output_dir, self._folder),
             "epoch": self._epoch,
             "has evaluated": self._has_evaluated,
             "position": self._cursor.fetched if self._cursor else 0,

@@ -185,6 +185,7 @@ class Rounds(Shard, Callback):
             "marks": marks,
             "metrics": dict(trainer.callback_metrics),
             "settings": self._settings,
+            "folder": str(self._folder),
             "unused optimizers": unused,
             "has validated": self._has_validated,
         }
@@ -231,7 +232,16 @@ class Rounds(Shard, Callback):
         for saver in _savers(trainer) if self._target is not None else ():
             saver.dirpath = self._own_folder(str(saver.dirpath))
             if state := checkpoint["callbacks"].get(saver.state_key):
+                self._keep_dirpath(saver, state["dirpath"])
                 state.update(_moved(state, state["dirpath"], saver.dirpath))
+
+    def _keep_dirpath(self, saver: Any, stored: str) -> None:
+        """Many scripts put the time into it. Inside of an output of the job, the old checkpoints
+        come back under their old name."""
+        assert self._rounds is not None and self._target is not None
+        old = self._folder / os.path.relpath(stored, self._target["folder"])
+        if self._rounds.is_replay and self._is_in_output(old) and self._is_in_output(saver.dirpath):
+            saver.dirpath = str(old)
 
     def on_train_start(self, trainer: Any, pl_module: Any) -> None:
         if not self._is_in_job:

@@ -57,15 +57,15 @@ class ShardedModule(Module):
 
 
 def script(ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, **traps):
-    """traps: `noise`, `plateau`, `patience`, `resumes`, `frozen`, `loader`, `mesh` for a
-    `ModelParallelStrategy`, and arguments of the `Trainer`."""
+    """traps: `noise`, `plateau`, `patience`, `resumes`, `frozen`, `loader`, `dirpath`, `mesh`
+    for a `ModelParallelStrategy`, and arguments of the `Trainer`."""
     L.seed_everything(1)
     if mesh := traps.pop("mesh", None):
         traps["strategy"] = ModelParallelStrategy(*mesh)
     model = (ShardedModule if mesh else Module)(dtype, sgd, traps.pop("plateau", False))
     model.classifier.layers[0].weight.requires_grad_(not traps.pop("frozen", False))
     data = Points(rows, noise=traps.pop("noise", 0.0))
-    best = ModelCheckpoint(monitor="held_out")
+    best = ModelCheckpoint(traps.pop("dirpath", None), monitor="held_out")
     callbacks = [best, EarlyStopping("held_out", patience=traps.pop("patience", 99))]
     workers = traps.pop("loader", {})
     options = {"batch_size": 4, "shuffle": True, **workers}

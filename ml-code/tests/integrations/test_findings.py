@@ -8,6 +8,7 @@ import os
 from functools import partial
 from pathlib import Path
 
+import lightning_script
 import torch
 import trainer_script
 from forked_jobs import assert_same_files, fork, logged
@@ -234,3 +235,19 @@ def test_a_function_can_take_the_batches_in_the_place_of_their_loader():
     """PyTorch's mnist prints `len(train_loader.dataset)`."""
     batches = raftgrid.Run(Classifier()).batches(DataLoader(Points(40), batch_size=4))
     assert (len(batches), len(batches.dataset), batches.batch_size) == (10, 40, 4)
+
+
+@pytest.mark.parametrize(
+    "script, option", [(trainer_script.script, "output_dir"), (lightning_script.script, "dirpath")]
+)
+def test_a_folder_with_the_time_in_its_name_keeps_the_best_model(jobs, script, option):
+    """The examples of sentence-transformers have such names. The best model is an early one."""
+
+    def with_new_name(ported):
+        early_best = {"greater_is_better": True} if option == "output_dir" else {}
+        script(ported, **{option: f"out/{os.getpid()}"}, **early_best)
+
+    folder = jobs.port(with_new_name, 1, [7], outputs=["out"]).folders[0]
+    original = jobs.original(with_new_name)
+    torch.testing.assert_close(*(torch.load(it / "final.pt") for it in (folder, original)))
+    assert "False" not in (folder / "best.txt").read_text()

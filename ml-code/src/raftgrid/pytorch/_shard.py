@@ -8,7 +8,7 @@ import logging
 import os
 import sys
 from pathlib import Path
-from typing import Any, Dict, Iterator, List, Mapping, NoReturn, Optional
+from typing import Any, Dict, Iterator, List, Mapping, NoReturn, Optional, Union
 
 import torch
 
@@ -280,6 +280,11 @@ class Shard:
         path = Path(folder).resolve()
         if not any(path.is_relative_to(output.root) for output in self._outputs.values()):
             self._outputs[name] = Output(path)
+
+    def _is_in_output(self, folder: Union[str, Path]) -> bool:
+        """Returns whether a folder is a part of an output of the job."""
+        roots = [self._outputs[name].root for name in self._trainer.backend.info.outputs]
+        return any(Path(folder).resolve().is_relative_to(root) for root in roots)
 
     def _own_folder(self, folder: str) -> str:
         """Returns where this shard writes checkpoints. Only the main shard writes outside of its
