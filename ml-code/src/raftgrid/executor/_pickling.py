@@ -113,7 +113,7 @@ def _dump_in_turn(values: Sequence[Any]) -> Tuple[List[memoryview], List[memoryv
         starts.append(file.tell())
         pickler.dump(value)
     pickler.dump(list(pickler.script_classes))
-    data = file.getbuffer()
+    data = memoryview(file.getvalue())
     return [data[start:end] for start, end in zip(starts, [*starts[1:], len(data)])], buffers
 
 
