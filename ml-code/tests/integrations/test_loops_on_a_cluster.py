@@ -149,12 +149,17 @@ def test_a_finished_training_gets_more_epochs(trainings, jobs, kind, options):
 
 @pytest.mark.campaign
 @pytest.mark.parametrize(
-    "kind, options", [("trainer", {}), ("lightning", {"devices": 2})], ids=["trainer", "lightning"]
+    "name, options",
+    [
+        ("trainer-ddp", {}),
+        ("trainer-fsdp", {"fsdp": True, "fsdp_config": {"auto_wrap_policy": "NO_WRAP"}}),
+        ("lightning-ddp", {"devices": 2}),
+        ("lightning-fsdp", {"devices": 2, "mesh": (2, 1)}),
+    ],
 )
-def test_two_ranks_with_a_kill_equal_the_original_under_torchrun(trainings, kind, options):
-    job = trainings.train(
-        f"ranks-{kind}", "--processes", 2, kind=kind, mark=trainings.mark, **options
-    )
+def test_two_ranks_with_a_kill_equal_the_original_under_torchrun(trainings, name, options):
+    kind = name.partition("-")[0]
+    job = trainings.train(name, "--processes", 2, kind=kind, mark=trainings.mark, **options)
     torchrun = [sys.executable, "-m", "torch.distributed.run", "--nproc-per-node=2"]
     on_loopback = ["--rdzv-backend=c10d", "--rdzv-endpoint=127.0.0.1:0", "--local-addr=127.0.0.1"]
     subprocess.run(

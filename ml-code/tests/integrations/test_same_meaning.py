@@ -139,14 +139,15 @@ def test_one_shard_equals_the_original_at_each_trap_of_a_resume(jobs, name, opti
 
 
 PERSISTENT = {"num_workers": 1, "persistent_workers": True}
+PERSISTENT_IN_TRAINER = {f"dataloader_{name}": value for name, value in PERSISTENT.items()}
 
 
 @pytest.mark.parametrize(
     "name, options",
     [
         ("plain", PERSISTENT),
-        ("trainer", {f"dataloader_{name}": value for name, value in PERSISTENT.items()}),
-        ("lightning", {"loader": PERSISTENT}),
+        pytest.param("trainer", PERSISTENT_IN_TRAINER, marks=pytest.mark.campaign),
+        pytest.param("lightning", {"loader": PERSISTENT}, marks=pytest.mark.campaign),
     ],
     ids=list(SCRIPTS),
 )
