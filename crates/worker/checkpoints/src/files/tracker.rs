@@ -110,7 +110,9 @@ impl Tracker {
             first_whole_ns,
         };
         let tracked = self.tracked.entry(path.to_owned()).or_insert_with(|| unknown(None));
-        if tracked.written.entry != *entry || is_open {
+        // Its quiet time begins with the first look that finds it closed.
+        let was_open = tracked.written.signs.is_open;
+        if tracked.written.entry != *entry || is_open || was_open {
             *tracked = unknown(tracked.first_whole_ns);
         }
         let is_closed_file = !is_open && entry.file_bytes().is_some();
