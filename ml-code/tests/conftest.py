@@ -105,17 +105,10 @@ def worker(tmp_path):
     """Returns a function that adds a worker to a cluster."""
     started = []
 
-    def start(grid, name, *flags, folder=tmp_path, **variables):
-        own = [
-            "--dir",
-            folder / name,
-            "--node-id",
-            name,
-            "--endpoints",
-            grid.endpoints(),
-            "--python",
-            sys.executable,
-        ]
+    def start(grid, name, *flags, folder=tmp_path, has_python=True, **variables):
+        own = ["--dir", folder / name, "--node-id", name, "--endpoints", grid.endpoints()]
+        if has_python:
+            own += ["--python", sys.executable]
         words = [f"{BIN}/workerd", *own, "--preset", "local", "--http-addr", "off", *flags]
         started.append(subprocess.Popen(words, env={**grid.environ, **variables}))
         wait_until(lambda: any(node["node"] == name for node in grid.json("node", "ls")))

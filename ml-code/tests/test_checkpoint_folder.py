@@ -262,7 +262,8 @@ def test_equal_chunks_are_stored_once_and_go_with_their_job(job):
 
     def sizes():
         own = [it for it in job.grid.json("artifact", "ls") if job.name in "".join(it["names"])]
-        return sorted(it["bytes"] for it in own if it["kind"] == "chunk")
+        chunks = [it for it in own if it["kind"] == "chunk"]
+        return sorted(it["bytes"] for it in chunks if it["state"] == "committed")
 
     assert sizes() == [1, 1, 64 << 20]
     job.grid.run("job", "rm", job.name)
@@ -348,7 +349,7 @@ def test_a_worker_that_is_root_reads_and_writes_as_the_task_s_user(cluster, publ
     (public_folder / "private/out").mkdir()
     (public_folder / "private/out/secret.pt").write_text("secret")
     own = ["--task-user", "nobody", "--checkpoint-dir", public_folder]
-    worker(grid, "root", *own, folder=public_folder)
+    worker(grid, "root", *own, folder=public_folder, has_python=False)
 
     def run(name, path, line):
         flags = ["--id", name, "--retries", 1, "--checkpoints", path, "--checkpoint-marker", "*"]
