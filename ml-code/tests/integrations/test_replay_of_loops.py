@@ -1,5 +1,7 @@
 """`gridctl job replay` for `raftgrid.Run`, `Trainer` and Lightning."""
 
+import sys
+
 import pytest
 from test_loops_on_a_cluster import Trainings
 from toy_training import batches_of
@@ -9,7 +11,7 @@ pytestmark = pytest.mark.processes
 
 
 def replay(grid, name, round, shard, *words):
-    step = ["--round", round, "--shard", shard]
+    step = ["--round", round, "--shard", shard, "--python", sys.executable]
     return grid.run("job", "replay", name, *step, "--trust", *words, check=False)
 
 
