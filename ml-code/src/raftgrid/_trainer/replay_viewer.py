@@ -6,7 +6,6 @@ from __future__ import annotations
 import reprlib
 import sys
 from pathlib import Path
-from types import FrameType
 from typing import Any, List, Mapping, NamedTuple, Optional
 
 import numpy as np
@@ -94,22 +93,24 @@ def _show(line: str) -> None:
 
 
 def _debug_next_line(code: Path) -> None:
-    """Stops in the script's own code, or in the `training_step` of a framework."""
+    """Stops in the script's own code, or in the loop of Transformers' `Trainer`."""
     import pdb  # noqa: T100 - it changes how Python reads the terminal, so it is imported late
 
     class Debugger(pdb.Pdb):
         has_stopped = False
 
-        def stop_here(self, frame: FrameType) -> bool:
-            if self.has_stopped:
-                return super().stop_here(frame)
-            function = frame.f_code
-            is_own = function.co_filename.startswith(f"{code}/")
-            is_installed = "/site-packages/" in function.co_filename
-            return (is_own and not is_installed) or function.co_name == "training_step"
+        def is_skipped_module(self, module_name: str) -> bool:
+            return not self.has_stopped and not _has_the_loop(module_name, code)
 
         def preloop(self) -> None:
             self.has_stopped = True
             super().preloop()
 
-    Debugger().set_trace()
+    # Without a pattern, it never asks whether a module is skipped.
+    Debugger(skip=["*"]).set_trace()
+
+
+def _has_the_loop(module_name: str, code: Path) -> bool:
+    file = getattr(sys.modules.get(module_name), "__file__", None) or ""
+    is_own = file.startswith(f"{code}/") and "/site-packages/" not in file
+    return is_own or module_name == "transformers.trainer"
