@@ -49,7 +49,9 @@ def test_leaves_are_named_by_their_path():
             pytree.values(wrong)
 
 
-def test_fill_returns_a_new_tree():
+def test_fill_returns_a_new_tree(monkeypatch):
+    # Another test may have imported JAX, which sorts the keys of the trees that it builds.
+    monkeypatch.delitem(sys.modules, "jax", raising=False)
     before = tree()
     model = {name: array + 1 for name, array in pytree.values(before).items()}
     after = pytree.fill(before, model)
