@@ -28,7 +28,7 @@ pub fn owner(task: &Task, is_in_gang: bool) -> &str {
     id
 }
 
-/// Returns the name whose versions are the snapshots.
+/// Returns the artifact name of the snapshots. Each snapshot is one version of it.
 pub fn snapshots_name(owner: &str) -> String {
     format!("{owner}/checkpoints")
 }

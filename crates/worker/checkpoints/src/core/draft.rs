@@ -16,7 +16,7 @@ use crate::limits::POINTER_BYTES_MAX;
 /// The files of a save, without logs and the like.
 type Data = BTreeMap<String, Entry>;
 
-/// A snapshot whose new files aren't uploaded yet.
+/// A planned snapshot. Its new files still have to be uploaded.
 #[derive(Debug, Default)]
 pub(super) struct Draft {
     /// Has what needs no upload. For a wanted file that may be skipped, it has the older version.
@@ -270,8 +270,8 @@ impl Draft {
     }
 }
 
-/// Returns the newest checkpoint in a folder that nobody writes to, if its format proves that it is
-/// complete, and if the snapshot `given` has no newer one.
+/// Returns the newest checkpoint of an idle folder. Its format must prove that it is complete, and
+/// the snapshot `given` must not have a newer one.
 pub fn newest_complete(listing: Listing, given: &Manifest, rules: &Rules) -> Option<String> {
     let nothing = Manifest::default();
     let basis = Basis { given: &nothing, stored: &nothing, rules };

@@ -84,7 +84,7 @@ impl Merged {
     }
 }
 
-/// Returns who has deleted the path or a folder above it, and when.
+/// Returns the rank and time of each deletion of the path or of a folder above it.
 fn deletions<'a>(path: &'a str, listings: &'a [Listing]) -> impl Iterator<Item = (u32, i64)> + 'a {
     (0..).zip(listings).filter_map(move |(rank, listing)| {
         let mut upwards = std::iter::once(path).chain(paths::ancestors(path));

@@ -88,7 +88,7 @@ pub struct Wanted {
 pub enum End {
     /// All programs have succeeded, and all their files are stored.
     Complete,
-    /// Has the member whose program was interrupted first, unless a member was lost. It reports
-    /// first, because the others have probably failed only for want of it.
+    /// Has the rank that failed first, or `None` if a member was lost. That rank reports first,
+    /// because it probably caused the other failures.
     Interrupted(Option<u32>),
 }

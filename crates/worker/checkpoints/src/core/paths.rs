@@ -128,7 +128,7 @@ pub(super) fn is_numbered(path: &str) -> bool {
     name(path).contains(|letter: char| letter.is_ascii_digit())
 }
 
-/// Returns a text that is equal for neighbours whose names differ only in digits.
+/// Returns the key of a numbered series. `step-5` and `step-10` in one folder have the same key.
 pub(super) fn series(path: &str) -> String {
     let words: Vec<&str> = name(path).split(|letter: char| letter.is_ascii_digit()).collect();
     let words: Vec<&str> = words.into_iter().filter(|word| !word.is_empty()).collect();

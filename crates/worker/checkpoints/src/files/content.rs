@@ -14,7 +14,7 @@ use crate::limits::JSON_BYTES_MAX;
 /// The signatures of a zip archive's first entry and last record (APPNOTE.TXT, 4.3.7 and 4.3.16).
 const ZIP_BEGINNING: &[u8; 4] = b"PK\x03\x04";
 const ZIP_END: &[u8; 4] = b"PK\x05\x06";
-/// The last record has 22 bytes, and a comment whose length is in the last two of them.
+/// The size of a ZIP file's end record. Its last two bytes give the length of a trailing comment.
 const ZIP_END_BYTES: usize = 22;
 
 /// Returns the signs that follow from the bytes. A file that can't be read has none.

@@ -89,7 +89,7 @@ pub(crate) fn checked(machine: &Machine<'_>, spec: &JobSpec) -> Result<JobSpec, 
     Ok(spec)
 }
 
-/// The elements of an array become tasks later, when a refusal would reach nobody.
+/// Checks at submission, because an array creates its tasks later, when no user sees an error.
 fn check_checkpoints(spec: &JobSpec) -> Result<(), Fault> {
     let has_program = [COMMAND, PYTHON, TORCHRUN, DAG].contains(&spec.field_type.as_str());
     if spec.get_task().has_checkpoints() && !has_program {
