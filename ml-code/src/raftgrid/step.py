@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import copy
-import itertools
 import secrets
-from typing import Any, Container, Dict, Iterator, Mapping, Optional, Set, TypeVar, overload
+from typing import Any, Container, Dict, Mapping, Optional, Set, TypeVar, overload
 
 import numpy as np
 
@@ -130,17 +128,6 @@ class Step:
         rows = self._assignment.rows.take(total, count, shuffle)
         VIEWER.on_rows(rows)
         return rows
-
-    def peek_rows(self, total: int, count: int, *, shuffle: bool = True) -> Iterator[np.ndarray]:
-        """Yields the results (int64[count]) of the next calls of `rows`, without end, for a loader
-        that fetches ahead. Only `rows` counts them as used. In a private job, shuffled rows are
-        other samples than those of `rows`.
-
-        Raises:
-            ValueError: like `rows`.
-        """
-        ahead = copy.copy(self._assignment.rows)
-        return (ahead.take(total, count, shuffle) for _ in itertools.count())
 
     @overload
     def load(self, params: None = None) -> Params: ...

@@ -85,11 +85,3 @@ def test_wrong_totals_and_counts_are_refused():
             with pytest.raises(ValueError, match=why):
                 step.rows(total, count)
         step.push(ZERO)
-
-
-def test_peeking_uses_no_rows():
-    for step in steps(rounds=2):
-        ahead = step.peek_rows(10, 3)
-        peeked = [next(ahead).tolist() for _ in range(5)]
-        assert [step.rows(10, 3).tolist() for _ in range(2)] == peeked[:2]
-        step.push(ZERO)

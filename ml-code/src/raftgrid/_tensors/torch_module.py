@@ -156,18 +156,6 @@ def _own_part(whole: Any, like: Any) -> Any:
     return distribute_tensor(whole, like.device_mesh, like.placements, src_data_rank=None)
 
 
-def set_buffers(module: Any, kept: Mapping[str, np.ndarray]) -> None:
-    """Copies buffers into the module. Raises TensorFileError if they belong to another one."""
-    import torch
-
-    own = buffers(module)
-    with torch.no_grad(), gpu_copies.Batch() as batch:
-        for name, array in kept.items():
-            if name not in own or tuple(own[name].shape) != array.shape:
-                raise TensorFileError(f"the module has no buffer `{name}` of this shape")
-            batch.copy(own[name], torch.from_numpy(np.array(array)))
-
-
 def all_parameters(module: Any) -> Dict[str, Any]:
     """Returns a parameter that several layers share only under its first name."""
     return _without_wrappers(module, dict(module.named_parameters()))
