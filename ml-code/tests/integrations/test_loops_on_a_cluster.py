@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from dev_cluster import wait_until
 
 torch = pytest.importorskip("torch")
 
@@ -26,6 +27,8 @@ batches = []
 def before_forward(module, _):
     if isinstance(module, toy_training.Classifier) and module.training:
         batches.append(None)
+        if puts == "with its own handler":
+            sys.excepthook = sys.__excepthook__
         if puts:
             torch.zeros(2).put_(torch.tensor([0]), torch.ones(1))
         if mark and len(batches) == 5 and not Path(mark).exists():
@@ -105,6 +108,15 @@ def test_trainers_with_different_data_are_refused_before_the_first_round(trainin
     assert "starts with another data set" in job["reason"]
 
 
+@pytest.mark.campaign
+def test_a_job_says_what_its_shards_mean_and_that_one_has_no_slot(trainings):
+    grid = trainings.grid
+    said = grid.run("train", trainings.script, "--name", "wide", "--shards", 3, "--", "plain", {})
+    assert "an epoch has 1/3 of its steps" in said.stdout + said.stderr
+    wait_until(lambda: "slots" in grid.json("job", "describe", "wide")["waits"])
+    grid.run("job", "cancel", "wide")
+
+
 def test_a_refusal_is_not_retried(trainings):
     job = trainings.train("refused", "--shards", 2, "--trainers", 1)
     assert job["phase"] == "failed" and "leave out --trainers" in job["reason"]
@@ -112,9 +124,10 @@ def test_a_refusal_is_not_retried(trainings):
 
 
 @pytest.mark.campaign
-def test_an_operation_without_a_deterministic_kernel_is_named_and_runs(trainings):
-    assert trainings.train("put", puts=True)["phase"] == "completed"
-    audit = trainings.grid.json("job", "audit", "put")
+@pytest.mark.parametrize("name, puts", [("put", True), ("handled", "with its own handler")])
+def test_an_operation_without_a_deterministic_kernel_is_named_and_runs(trainings, name, puts):
+    assert trainings.train(name, puts=puts)["phase"] == "completed"
+    audit = trainings.grid.json("job", "audit", name)
     assert "put_, which has no deterministic kernel" in audit["reproducible_reason"]
 
 

@@ -133,3 +133,13 @@ fn only_a_distant_replay_pauses_the_job_and_a_resume_accepts_it() {
     assert_eq!(training.phase(), JobPhase::JOB_RUNNING);
     assert_eq!(training.world.audit(JOB).reproducible, "no");
 }
+
+#[test]
+fn a_missing_kernel_is_found_in_the_reason_of_a_failure() {
+    let Training { mut world, epochs } = Training::after_one_round(99);
+    world.ok(report(&trainer(JOB, 0), epochs[0], TaskStatus::FAILED, |it| {
+        it.exit_code = 1;
+        it.reason = "RuntimeError: put_ does not have a deterministic implementation, but …".into();
+    }));
+    assert_eq!(world.job(JOB).nondeterministic_operation, "put_");
+}

@@ -537,7 +537,8 @@ fn different_platform_fingerprints_are_noted_or_refused() {
             assert_eq!(world.job(JOB).quarantined_nodes.to_vec(), ["node-b"]);
         } else {
             assert_eq!(audit.reproducible, "no");
-            assert!(audit.reproducible_reason.contains("node-b"), "{}", audit.reproducible_reason);
+            let reason = audit.reproducible_reason;
+            assert!(reason.contains("round 0 shard 1 on node node-b differs"), "{reason}");
         }
     }
 }

@@ -16,6 +16,7 @@ use crate::attempts;
 use crate::commands::access::groups;
 use crate::commands::cluster::suspicion;
 use crate::commands::lookup;
+use crate::commands::training::script_problems;
 use crate::error::{Fault, Handled};
 use crate::limits::{NODE_FAILURES_FREE, NOTE_BYTES_MAX};
 use crate::machine::Machine;
@@ -141,6 +142,7 @@ fn record_failure(
         "" => format!("exit code {}", command.exit_code),
         reason => reason.to_owned(),
     };
+    script_problems::note_failure(machine, row.job_sequence, &reason)?;
     // A worker that stops an attempt, for example to drain, returns the task with this code.
     let returned = command.exit_code == exit_code::TRY_AGAIN && !command.infrastructure;
     let is_stopping = row.get_task().phase == Phase::PHASE_STOPPING;
