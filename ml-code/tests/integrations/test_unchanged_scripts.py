@@ -1,5 +1,6 @@
 """A script for torchrun that loses all its machines ends with the bits of torchrun itself."""
 
+import os
 import re
 import shutil
 import subprocess
@@ -24,12 +25,12 @@ def machines(tmp_path):
     made.stop()
 
 
-def under_torchrun(framework, folder):
+def under_torchrun(framework, dtype, folder):
     """Returns the final weights of two ranks on one disk, without raftgrid and without a fault."""
     folder.mkdir()
     ranks = ["--standalone", "--nproc-per-node=2"]
     words = [sys.executable, "-m", "torch.distributed.run", *ranks, SCRIPT, framework, "no-gate"]
-    subprocess.run(words, cwd=folder, check=True)
+    subprocess.run(words, cwd=folder, env=os.environ | {"DTYPE": dtype}, check=True)
     return (folder / "out/final.txt").read_text()
 
 
@@ -42,23 +43,16 @@ def under_torchrun(framework, folder):
         pytest.param("lightning", "step-10.ckpt", marks=pytest.mark.campaign),
     ],
 )
-def test_the_bits_are_those_of_torchrun(machines, tmp_path, framework, checkpoint):
+@pytest.mark.parametrize("dtype", ["float32", pytest.param("bfloat16", marks=pytest.mark.campaign)])
+def test_the_bits_are_those_of_torchrun(machines, tmp_path, framework, checkpoint, dtype):
     grid = machines.grid
     (tmp_path / "code").mkdir()
     script = shutil.copy(SCRIPT, tmp_path / "code")
     gate = tmp_path / "gate"
     gate.touch()
-    flags = [
-        "--name",
-        "job",
-        "--nnodes",
-        2,
-        "--checkpoints",
-        "out",
-        "--resume-args",
-        "{checkpoint}",
-    ]
-    grid.run("torchrun", "--detach", *flags, script, framework, gate)
+    flags = ["--name", "job", "--nnodes", 2, "--env", f"DTYPE={dtype}"]
+    resume = ["--checkpoints", "out", "--resume-args", "{checkpoint}"]
+    grid.run("torchrun", "--detach", *flags, *resume, script, framework, gate)
 
     def has_checkpoint():
         job = grid.json("job", "describe", "job")
@@ -72,4 +66,5 @@ def test_the_bits_are_those_of_torchrun(machines, tmp_path, framework, checkpoin
     log = grid.run("task", "logs", "job/member-1").stdout
     assert re.findall(r"step (\d+)\n", log.rpartition("starts again")[2])[0] == "10"
     grid.run("artifact", "get", "job/checkpoints", tmp_path / "out")
-    assert (tmp_path / "out/final.txt").read_text() == under_torchrun(framework, tmp_path / "plain")
+    expected = under_torchrun(framework, dtype, tmp_path / "plain")
+    assert (tmp_path / "out/final.txt").read_text() == expected

@@ -3,7 +3,8 @@
 usage: unchanged_scripts.py trainer|fsdp|accelerate|lightning GATE [CHECKPOINT]
 
 Each saves into `out` after every 5 of its 20 steps, and writes its final weights to
-`out/final.txt`. It waits before step 12 while the file GATE exists.
+`out/final.txt`. It waits before step 12 while the file GATE exists. The variable DTYPE names the
+type of the weights.
 """
 
 import hashlib
@@ -16,6 +17,7 @@ import torch
 import torch.distributed as dist
 
 STEPS = 20
+DTYPE = getattr(torch, os.environ["DTYPE"])
 CHECKPOINT = sys.argv[3] if len(sys.argv) > 3 else None
 
 
@@ -26,7 +28,7 @@ def before_step(step):
 
 
 def finish(tensors):
-    data = b"".join(tensor.detach().numpy().tobytes() for tensor in tensors)
+    data = b"".join(tensor.detach().float().numpy().tobytes() for tensor in tensors)
     if os.environ["RANK"] == "0":
         Path("out/final.txt").write_text(hashlib.sha256(data).hexdigest())
 
@@ -34,7 +36,7 @@ def finish(tensors):
 def network():
     torch.manual_seed(0)
     layers = [torch.nn.Linear(8, 16), torch.nn.Dropout(0.2), torch.nn.Linear(16, 8)]
-    model = torch.nn.Sequential(*layers)
+    model = torch.nn.Sequential(*layers).to(DTYPE)
     # Each rank has its own dropout, so each one's random state matters.
     torch.manual_seed(1 + int(os.environ["RANK"]))
     return model
@@ -42,7 +44,7 @@ def network():
 
 def batch_of(step):
     generator = torch.Generator().manual_seed(2 * step + int(os.environ["RANK"]))
-    return torch.randn(4, 8, generator=generator)
+    return torch.randn(4, 8, generator=generator).to(DTYPE)
 
 
 def trainer():
@@ -62,7 +64,7 @@ def trainer():
     tokens = torch.randint(0, 8, (256, 1)) + torch.arange(16)
     rows = [{"input_ids": row, "labels": row} for row in tokens]
     sizes = {"vocab_size": 32, "n_positions": 16, "n_embd": 16, "n_layer": 1, "n_head": 2}
-    model = GPT2LMHeadModel(GPT2Config(**sizes, bos_token_id=0, eos_token_id=0))
+    model = GPT2LMHeadModel(GPT2Config(**sizes, bos_token_id=0, eos_token_id=0)).to(DTYPE)
     saves = {"save_steps": 5, "save_total_limit": 1}
     quietly = {"use_cpu": True, "ddp_backend": "gloo", "disable_tqdm": True, "report_to": []}
     args = TrainingArguments("out", max_steps=STEPS, learning_rate=1e-2, **saves, **quietly)
