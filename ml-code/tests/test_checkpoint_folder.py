@@ -166,9 +166,11 @@ def test_a_file_that_is_overwritten_all_the_time_is_stored_whole(job):
     assert len(job.grid.json("artifact", "ls", f"{job.name}/checkpoints")) == 3
 
 
-def test_saves_that_are_not_stored_are_reported_and_so_is_a_start_from_zero(job):
+def test_logs_alone_are_not_restored_and_a_save_that_never_ends_is_reported(job):
     job.start(*SOON_QUIET)
-    job.run(0, "os.mkdir('out'); file = open('out/model.bin', 'w')")
+    job.run(0, "write('out/runs/events.out.tfevents.1'); write('out/config.json')")
+    job.run(0, "os.mkdir('out/step-1'); file = open('out/step-1/model.bin', 'w')")
+    # This takes many quiet times, so a snapshot of the logs would have come first.
     wait_until(lambda: "model.bin is open for writing" in job.status()["warning"])
     job.crash()
     assert job.ask(0, "os.path.exists('out')") is False
@@ -237,13 +239,6 @@ def test_a_failing_start_tries_the_newest_snapshot_twice_and_the_previous_one_on
     job.crash()
     assert given == [{"3.ckpt"}, {"3.ckpt"}, {"2.ckpt"}]
     assert "a bug" in job.wait_for_pause()
-
-
-def test_logs_alone_are_not_restored(job):
-    job.start(*SOON_QUIET)
-    job.run(0, "write('out/runs/events.out.tfevents.1'); write('out/config.json'); time.sleep(1)")
-    job.crash()
-    assert job.ask(0, "os.path.exists('out')") is False
 
 
 def test_the_number_of_ranks_changes_only_if_the_job_allows_it(job):

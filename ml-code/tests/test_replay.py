@@ -25,7 +25,8 @@ for step in job.rounds():
     step.load(params)
     errors = params["w"] - targets[step.rows(len(targets), 4)]
     # Shard 1 has a large state, which is stored only in some rounds.
-    momentum = step.state["momentum"] if step.state else np.zeros(200_000 if step.shard else 1)
+    size = 200_000 if step.shard else 1
+    momentum = step.state["momentum"] if step.state else np.zeros(size)
     momentum = 0.5 * momentum + scale * errors.mean() + np.random.rand()
     if "write" in sys.argv:
         job.kv.put("replayed", "yes")

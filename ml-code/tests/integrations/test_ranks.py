@@ -105,7 +105,8 @@ def wide_layers(ported, hands_over_wrapper=True):
     module = torch.nn.Sequential(torch.nn.Embedding(9, 101, sparse=True), *layers)
     model = torch.nn.parallel.DistributedDataParallel(module, bucket_cap_mb=0.05)
     optimizer = torch.optim.SGD(model.parameters(), 0.1)
-    run = raftgrid.Run(model if hands_over_wrapper else module, every=2) if ported else None
+    declared = model if hands_over_wrapper else module
+    run = raftgrid.Run(declared, every=2) if ported else None
     torch.manual_seed(torch.distributed.get_rank())
     exchanges = mock.Mock(wraps=torch.distributed.all_to_all_single)
     torch.distributed.all_to_all_single = exchanges
