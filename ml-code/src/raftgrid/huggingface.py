@@ -218,6 +218,7 @@ class TrainerRun(Shard, TrainerCallback):
         self._trainer.island.fix_order_of_sums(self._host.model_wrapped)
         self._declared.add("lr_scheduler", objects["lr_scheduler"])
         self._declared.add("scaler", self._host.accelerator.scaler)
+        self._declared.values.begin_loop()
         state.is_world_process_zero = self.is_main
         if self._target is None:
             return
@@ -284,11 +285,11 @@ class TrainerRun(Shard, TrainerCallback):
         self._updates += 1
         self._is_model_synced = False
         if state.global_step >= state.max_steps:
-            self._sync(Kind.END)
+            self._average(Kind.END)
         elif control.should_evaluate or control.should_save:
-            self._sync(Kind.EVALUATION)
+            self._average(Kind.EVALUATION)
         elif self._updates >= self._every and self._is_between_generations():
-            self._sync(Kind.STEPS)
+            self._average(Kind.STEPS)
             self._is_model_synced = True
         self._follow_main_shard(state, control)
 
@@ -296,9 +297,9 @@ class TrainerRun(Shard, TrainerCallback):
         self._follow_main_shard(state, control)
         if control.should_training_stop:
             if self._updates:
-                self._sync(Kind.EVALUATION)
+                self._average(Kind.EVALUATION)
         elif control.should_evaluate or control.should_save:
-            self._sync(Kind.EPOCH)
+            self._average(Kind.EPOCH)
             self._follow_main_shard(state, control)
 
     def on_evaluate(self, args: Any, state: Any, control: Any, **_: Any) -> None:
@@ -311,7 +312,7 @@ class TrainerRun(Shard, TrainerCallback):
             return
         # This is the last hook before the Trainer loads its best model.
         if self._updates:
-            self._sync(Kind.END)
+            self._average(Kind.END)
         self._keep_final(self._place())
 
     def _follow_main_shard(self, state: Any, control: Any) -> None:

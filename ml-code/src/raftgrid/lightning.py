@@ -103,6 +103,7 @@ class Rounds(Shard, Callback):
         self._settings: List[_settings.Settings] = []
         self._is_saving = False
         self._has_validated = False
+        self._uses_distributed_sampler = True
         self._strategy: Any = None
         """None before `fit`."""
         self._early_loaders: List[_Loader] = []
@@ -114,10 +115,15 @@ class Rounds(Shard, Callback):
         if self._is_in_job:
             self._make_checkpoint_folder()
 
-    def loader(self, loader: Any) -> Any:
-        """Wraps the loader for training, so that a new process continues with the next batch."""
+    def loader(self, loader: Any, *, use_distributed_sampler: bool = True) -> Any:
+        """Wraps the loader for training, so that a new process continues with the next batch.
+
+        Args:
+            use_distributed_sampler: the setting of the `Trainer`, which no callback can read.
+        """
         if not self._is_in_job:
             return loader
+        self._uses_distributed_sampler = use_distributed_sampler
         if isinstance(loader, (dict, tuple)):
             self._refuse("run.loader takes one loader: join their data sets with StackDataset")
         _data.arrange_for(loader)
@@ -135,8 +141,14 @@ class Rounds(Shard, Callback):
         if os.environ.get("PL_SEED_WORKERS") == "1" and loader.worker_init_fn is None:
             loader.worker_init_fn = partial(pl_worker_init_function, rank=island.rank)
         is_split = isinstance(loader.sampler, DistributedSampler) or _data.is_stream(loader.dataset)
-        if island.size == 1 or is_split:
+        if island.size == 1 or is_split or not self._uses_distributed_sampler:
             return loader
+        first, *others = island.gather(_data.fingerprint(loader.dataset))
+        if not all(_data.are_equal(first, each) for each in others):
+            self._refuse(
+                "the ranks have different data sets, which a DistributedSampler would split again: "
+                "write run.loader(loader, use_distributed_sampler=False)"
+            )
         if type(loader.sampler) not in (RandomSampler, SequentialSampler) or not loader.batch_size:
             self._refuse("several ranks can't share this sampler: use a DistributedSampler")
         seed = int(os.environ.get("PL_GLOBAL_SEED", "0"))
@@ -201,12 +213,15 @@ class Rounds(Shard, Callback):
             )
         if trainer.world_size != self._trainer.island.size:
             self._refuse(f"the Trainer has {trainer.world_size} devices: use as many --processes")
+        if set(pl_module.parameters()).isdisjoint(self._declared.modules["model"].parameters()):
+            self._refuse("fit has another module than Rounds: pass the same one to both")
         self._strategy = trainer.strategy
         while self._early_loaders:
             loader = self._early_loaders.pop()
             loader.wrapped = self._prepare(loader.wrapped)
-        if self.shard > 0:
+        if not self._may_publish():
             trainer.loggers = [DummyLogger()] if trainer.loggers else []
+        if self.shard > 0:
             stoppers = (EarlyStopping, Timer)
             trainer.callbacks = [it for it in trainer.callbacks if not isinstance(it, stoppers)]
 
@@ -220,6 +235,10 @@ class Rounds(Shard, Callback):
         for number, saver in enumerate(_savers(trainer)):
             saver.dirpath = self._own_folder(str(saver.dirpath))
             self._keep_folder(f"dirpath {number}", saver.dirpath)
+            if "'train_time_interval': None" not in saver.state_key and self.num_shards > 1:
+                self._warn_once(
+                    "a checkpoint by time has only one shard's model: write every_n_train_steps"
+                )
 
     def on_save_checkpoint(self, trainer: Any, pl_module: Any, checkpoint: Dict[str, Any]) -> None:
         """`fit` needs no hyperparameters, and refuses to load some, such as paths."""
@@ -254,6 +273,7 @@ class Rounds(Shard, Callback):
                 "call trainer.fit(..., ckpt_path=run.checkpoint), and only once"
             )
         self._global_step = trainer.global_step
+        self._declared.values.begin_loop()
         if self._target is not None:
             self._resume(trainer, self._target)
 
@@ -277,12 +297,20 @@ class Rounds(Shard, Callback):
         """Here the validation, the checkpoints and the hooks of the last round are done."""
         if self._target is not None:
             if self._is_resumed_epoch:
-                pl_module.on_train_epoch_start()  # it may set attributes that no checkpoint has
+                self._repeat_start_of_epoch(trainer, pl_module)
             # The state behind a finished training is from before this batch was fetched.
             self._arrive(with_generators=self._is_resumed_epoch)
         if self._cursor and self._needs_state() and index % trainer.accumulate_grad_batches == 0:
             place = self._save(trainer, index, self._cursor.marks(with_next=False))
             self._keep(self._capture(place, with_model=True))
+
+    def _repeat_start_of_epoch(self, trainer: Any, pl_module: Any) -> None:
+        """Lightning omits these hooks in an epoch that it resumes. They may set attributes that no
+        checkpoint has, as `GradientAccumulationScheduler` does."""
+        for callback in trainer.callbacks:
+            if callback is not self and not callback.state_dict():
+                callback.on_train_epoch_start(trainer, pl_module)
+        pl_module.on_train_epoch_start()
 
     def on_train_batch_end(self, trainer: Any, *_: Any) -> None:
         has_stepped = trainer.global_step != self._global_step
@@ -340,7 +368,7 @@ class Rounds(Shard, Callback):
         if not self._is_in_job:
             return
         self.record(**trainer.callback_metrics)
-        self._sync(kind)
+        self._average(kind)
         trainer.should_stop = trainer.should_stop or self._has_ended
 
 

@@ -4,7 +4,11 @@ from pathlib import Path
 
 import lightning as L
 import torch
-from lightning.pytorch.callbacks import EarlyStopping, ModelCheckpoint
+from lightning.pytorch.callbacks import (
+    EarlyStopping,
+    GradientAccumulationScheduler,
+    ModelCheckpoint,
+)
 from lightning.pytorch.strategies import ModelParallelStrategy
 from torch.distributed.fsdp import fully_shard
 from torch.distributed.tensor.parallel import ColwiseParallel, RowwiseParallel, parallelize_module
@@ -57,8 +61,8 @@ class ShardedModule(Module):
 
 
 def script(ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, **traps):
-    """traps: `noise`, `plateau`, `patience`, `resumes`, `frozen`, `loader`, `dirpath`, `mesh`
-    for a `ModelParallelStrategy`, and arguments of the `Trainer`."""
+    """traps: `noise`, `plateau`, `patience`, `resumes`, `frozen`, `loader`, `dirpath`,
+    `accumulation`, `mesh` for a `ModelParallelStrategy`, and arguments of the `Trainer`."""
     L.seed_everything(1)
     if mesh := traps.pop("mesh", None):
         traps["strategy"] = ModelParallelStrategy(*mesh)
@@ -67,6 +71,8 @@ def script(ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, *
     data = Points(rows, noise=traps.pop("noise", 0.0))
     best = ModelCheckpoint(traps.pop("dirpath", None), monitor="held_out")
     callbacks = [best, EarlyStopping("held_out", patience=traps.pop("patience", 99))]
+    if schedule := traps.pop("accumulation", None):
+        callbacks.append(GradientAccumulationScheduler(schedule))
     workers = traps.pop("loader", {})
     options = {"batch_size": 4, "shuffle": True, **workers}
     loader = DataLoader(data, **options)

@@ -4,10 +4,12 @@ import pytest
 
 pytest.importorskip("torch")
 
+import copy
 import os
 from functools import partial
 from pathlib import Path
 
+import lightning
 import lightning_script
 import torch
 import trainer_script
@@ -17,10 +19,12 @@ from torch.utils.data import DataLoader
 from toy_training import Classifier, Points, batches_of, note, save_whole
 from tqdm import trange
 from transformers import Trainer, TrainerCallback, TrainingArguments
+from transformers.integrations import integration_utils
 
 import raftgrid
 from raftgrid import RaftgridError
 from raftgrid.huggingface import attach
+from raftgrid.lightning import Rounds
 from raftgrid.selftest import _loop_checks
 
 
@@ -109,6 +113,41 @@ def test_only_one_process_of_a_trainer_is_the_main_one(jobs):
 
     folders = jobs.port(script, 2).folders.values()
     assert [(folder / "tracked").exists() for folder in folders] == [True, False]
+
+
+def test_only_the_main_shard_has_the_trackers_of_report_to(jobs):
+    class Tracker(TrainerCallback):
+        def on_step_end(self, *_, **__):
+            Path("tracked").touch()
+
+    def script(ported):
+        integration_utils.INTEGRATION_TO_CALLBACK["tracker"] = Tracker  # only in this fork
+        trainer_script.script(ported, epochs=1, report_to="tracker")
+
+    folders = jobs.port(script, 2).folders.values()
+    assert [(folder / "tracked").exists() for folder in folders] == [True, False]
+
+
+def fits(_, has_another_module=False, **loader_options):
+    """Each rank has its own rows already."""
+    model = lightning_script.Module(torch.float32, sgd=True, plateau=False)
+    run = Rounds(copy.deepcopy(model) if has_another_module else model)
+    loader = DataLoader(Points(8, seed=int(os.environ.get("RANK", 0))), batch_size=4)
+    options = {"devices": int(os.environ.get("WORLD_SIZE", 1)), "logger": False}
+    trainer = lightning.Trainer(max_epochs=1, callbacks=[run], **lightning_script.QUIET, **options)
+    trainer.fit(model, run.loader(loader, **loader_options))
+    assert trainer.global_step == 2
+
+
+def test_lightning_fits_only_the_declared_module(jobs):
+    with pytest.raises(RaftgridError, match="fit has another module"):
+        jobs.port(fits, 1, has_another_module=True)
+
+
+def test_lightning_does_not_split_the_rows_of_a_rank_again(jobs):
+    with pytest.raises(RaftgridError, match="use_distributed_sampler=False"):
+        jobs.port(fits, 1, ranks=2)
+    jobs.port(fits, 1, ranks=2, use_distributed_sampler=False)
 
 
 def test_only_rank_0_of_shard_0_is_the_main_process(jobs):

@@ -7,16 +7,17 @@ pytest.importorskip("torch")
 import copy
 import itertools
 import os
+import random
 from functools import partial
 from pathlib import Path
 
 import numpy as np
 import plain_script
 import torch
-from forked_jobs import assert_same_files, fork
+from forked_jobs import assert_same_files, fork, logged
 from torch import nn
 from torch.testing._internal.two_tensor import TwoTensor
-from torch.utils.data import DataLoader, random_split
+from torch.utils.data import DataLoader, IterableDataset, random_split
 from toy_training import Points, device, note, on_device, save_whole
 from tqdm import tqdm
 
@@ -116,6 +117,39 @@ def counts_in_a_tensor_and_breaks_at_the_top(_):
     save_whole(model, "final.pt")
 
 
+def has_other_names_for_its_state(_):
+    run, model, update = begin()
+    run.state["best"] = model.state_dict()
+    history = run.state["history"] = []
+    for _ in run.epochs(3):
+        losses = run.state["losses"] = []
+        total = run.state["total"] = torch.zeros(())
+        for _ in run.batches(range(5)):
+            losses.append(update())
+            total += losses[-1]
+        history.append(sum(losses))
+        run.state["best"] = copy.deepcopy(model.state_dict())
+        note("losses.txt", history, total.item())
+    save_whole(model, "final.pt")
+
+
+class Numbers(IterableDataset):
+    def __init__(self, seed=None):
+        self.seed = seed
+
+    def __iter__(self):
+        return iter(random.Random(self.seed).sample(range(1, 1000), 21))
+
+
+def reads_a_stream(_):
+    run, model, update = begin()
+    loader = DataLoader(run.shard_of(Numbers(seed=0)), batch_size=2)
+    for _ in run.epochs(2):
+        for batch in run.batches(loader):
+            note("losses.txt", batch, update())
+    save_whole(model, "final.pt")
+
+
 def one_shard_is_much_longer(_):
     run, model, update = begin(every=1)
     for _ in run.epochs(2):
@@ -143,6 +177,8 @@ def another_shard_ends_first(_):
         (updates_by_hand_with_average, [3]),
         (two_models_and_a_loss_with_parameters, [3]),
         (counts_in_a_tensor_and_breaks_at_the_top, [2, 4]),
+        (has_other_names_for_its_state, [5, 8]),
+        (reads_a_stream, [2, 5]),
         (one_shard_is_much_longer, [20, 38, 40]),
         (another_shard_ends_first, [2]),
     ],
@@ -193,6 +229,23 @@ def resumes_by_itself(_):
         shared.write_text("2")
 
 
+def resumes_its_steps_by_itself(_):
+    run, _, update = begin()
+    shared = Path("../finished steps")
+    for step in run.batches(range(int(shared.read_text()) if shared.exists() else 0, 20)):
+        update()
+        shared.write_text(str(step + 1))
+
+
+def only_main_evaluates_with_batches(_):
+    run, _, update = begin()
+    for _ in run.epochs(4):
+        for _ in run.batches(range(2)):
+            update()
+        if run.is_main:
+            list(run.batches(range(2)))
+
+
 def has_another_shape(_):
     run = raftgrid.Run(nn.Linear(3, 1 + int(os.environ["RAFTGRID_JOB_SHARD"])))
     list(run.batches(range(4)))
@@ -229,6 +282,8 @@ def ends_early_after_a_restart(_):
         (splits_without_seed, 2, "shard . starts with another data set"),
         (splits_without_seed, 1, "the data set differs after a restart"),
         (resumes_by_itself, 1, "remove the script's own resume"),
+        (resumes_its_steps_by_itself, 1, "began at step 0, but now begins at"),
+        (only_main_evaluates_with_batches, 2, "shard 1 ends another epoch than shard 0"),
         (has_another_shape, 2, "shard 1: .*don't fit the model"),
         (diverges, 1, "diverged in round 0"),
         (unfreezes_a_layer, 1, "trained_later"),
@@ -240,6 +295,56 @@ def ends_early_after_a_restart(_):
 def test_mistakes_are_refused_with_their_cause(jobs, script, shards, words):
     with pytest.raises(RaftgridError, match=words):
         jobs.port(script, shards, [2])
+
+
+def shuffles_its_stream(_, workers=0):
+    run, _, update = begin()
+    for _ in run.batches(DataLoader(run.shard_of(Numbers()), num_workers=workers)):
+        update()
+
+
+def breaks_without_a_sync(_):
+    run, _, update = begin()
+    for _ in run.epochs(1):
+        for _ in itertools.islice(run.batches(range(9)), 3):
+            update()
+
+
+def trains_another_model(_):
+    run = raftgrid.Run(nn.Linear(3, 1), every=2)
+    list(run.batches(range(4)))
+
+
+def replaces_its_optimizer(_):
+    run, model, _ = begin()
+    optimizer = torch.optim.SGD(model.parameters(), 0.1)
+    for _ in run.batches(range(4)):
+        (model(torch.randn(4, 3)) - run.shard).square().mean().backward()
+        optimizer.step()
+
+
+def writes_a_file_in_each_shard(_):
+    run, _, _ = begin()
+    Path(f"predictions-{run.shard}").touch()
+
+
+@pytest.mark.parametrize(
+    "script, words",
+    [
+        (shuffles_its_stream, "the stream begins with another row"),
+        (partial(shuffles_its_stream, workers=1), "the stream begins with another row"),
+        (breaks_without_a_sync, "had only this shard's model"),
+        (trains_another_model, "changed no weight"),
+        (replaces_its_optimizer, "pass a new optimizer to run.declare"),
+        (writes_a_file_in_each_shard, "has only the files of the main shard"),
+    ],
+)
+def test_a_probable_mistake_gets_one_warning(jobs, script, words):
+    assert (jobs.port(logged(script), 2).folders[1] / "log").read_text().count(words) == 1
+
+
+def test_a_stream_in_one_order_gets_no_warning(jobs):
+    assert (jobs.port(logged(reads_a_stream), 2).folders[0] / "log").read_text() == ""
 
 
 @pytest.mark.parametrize(
@@ -272,6 +377,24 @@ def test_only_a_loader_that_shuffles_gets_interleaved_rows(shuffle, expected):
     assert sorted(map(int, loader)) == expected
 
 
+@pytest.mark.parametrize("read", [list, lambda rows: list(rows.indices)], ids=["rows", "indices"])
+def test_a_script_that_has_read_all_its_rows_keeps_them(read):
+    """It may have made the weights of a sampler from them."""
+    rows = _data.split(list(range(10)), 1, 3)
+    before = read(rows)
+    _data.arrange_for(DataLoader(rows, shuffle=True))
+    assert list(rows) == before
+
+
+def test_links_in_an_output_come_back(tmp_path):
+    output = Output(tmp_path / "old")
+    (output.root / "step-3").mkdir(parents=True)
+    (output.root / "step-3/model").write_text("weights")
+    (output.root / "best").symlink_to(output.root / "step-3")
+    Output(tmp_path / "new").restore(output.save())
+    assert (tmp_path / "new/best/model").resolve() == tmp_path / "new/step-3/model"
+
+
 def test_any_number_of_output_files_comes_back_and_a_log_goes_on(tmp_path):
     output = Output(tmp_path / "old")
     for folder in ("old", "new"):
@@ -289,9 +412,12 @@ def test_any_number_of_output_files_comes_back_and_a_log_goes_on(tmp_path):
 def test_a_stored_name_cannot_leave_its_output(tmp_path, name):
     (tmp_path / "out").mkdir()
     (tmp_path / "out/link").symlink_to(tmp_path)
-    hostile = _parts.pack({name: _parts.of_json(0), "/times": _parts.of_json({name: 0})})
-    with pytest.raises(ScriptRefused, match="isn't below"):
-        Output(tmp_path / "out").restore(hostile)
+    nothing = {"/times": {}, "/links": {}}
+    as_file = {name: 0, "/times": {name: 0}}
+    for parts in as_file, {"/links": {name: "target"}}, {"/links": {"best": name}}:
+        hostile = {key: _parts.of_json(value) for key, value in (nothing | parts).items()}
+        with pytest.raises(ScriptRefused, match="isn't below"):
+            Output(tmp_path / "out").restore(_parts.pack(hostile))
     assert not (tmp_path / "outside").exists()
 
 

@@ -127,6 +127,7 @@ TRAPS = [
     ("lightning", {"val_check_interval": 5}),
     ("lightning", {"plateau": True, "patience": 2, "epochs": 9}),
     ("lightning", {"max_steps": 25}),
+    ("lightning", {"accumulation": {0: 2}, "every": 2}),
 ]
 
 
@@ -180,7 +181,8 @@ def test_a_start_at_another_step_than_the_stored_one_is_refused(jobs, name):
 
 def test_only_the_main_shard_logs_and_each_validates_the_jobs_model(jobs):
     main, other = jobs.port(lightning_script.script, 2).folders.values()
-    assert list(main.rglob("metrics.csv")) and not list(other.rglob("metrics.csv"))
+    logs = "lightning_logs/*/*.*"
+    assert list(main.glob(logs)) and not list(other.glob(logs))
     assert (main / "evaluations.txt").read_text() == (other / "evaluations.txt").read_text()
 
 

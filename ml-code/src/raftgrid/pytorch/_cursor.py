@@ -26,6 +26,8 @@ class Cursor:
         self, loader: Any, generators: Mapping[str, Any], batches: Optional[Iterator[Any]] = None
     ) -> None:
         self.fetched = 0
+        self.first_number: Optional[int] = None
+        """The first batch, if it is the number of a step."""
         self._loader = loader
         self._generators = {**generators, **_generators.of_loader(loader)}
         self._batches = batches
@@ -54,6 +56,8 @@ class Cursor:
         except StopIteration:
             del self._marks[self.fetched]
             raise
+        if self.fetched == 0 and type(batch) is int:
+            self.first_number = batch
         self.fetched += 1
         return batch
 

@@ -27,7 +27,8 @@ class Rows(Dataset):
     A script that reads them in order may need consecutive rows, as for a hidden state. Any other
     gets every S-th row, because a data set like an `ImageFolder` is sorted by class.
 
-    consecutive: None lets `arrange` decide.
+    consecutive: None lets `arrange` decide, unless the script has read all rows or `indices` by
+        then. It may have made weights or labels that belong to these rows.
     """
 
     def __init__(
@@ -36,24 +37,40 @@ class Rows(Dataset):
         self.dataset = dataset
         self._rows = partial(_rows, len(dataset), shard, num_shards)
         self._chosen = consecutive
-        self.arrange(is_read_in_order=isinstance(dataset, (list, tuple)))
+        self._is_consecutive = isinstance(dataset, (list, tuple))
+        self._is_arranged = False
+        self._rows_read = 0
 
     def arrange(self, is_read_in_order: bool) -> None:
-        self.indices = self._rows(is_read_in_order if self._chosen is None else self._chosen)
+        has_read_all = not self._is_arranged and self._rows_read >= len(self)
+        if has_read_all and self._chosen is None:
+            self._chosen = self._is_consecutive
+        self._is_consecutive = is_read_in_order
+        self._is_arranged = True
+
+    @property
+    def indices(self) -> range:
+        """The numbers of the rows in `dataset`, as in a `Subset`."""
+        return self._read(len(self))
 
     def __len__(self) -> int:
-        return len(self.indices)
+        return len(self._rows(True))
 
     def __getitem__(self, index: Any) -> Any:
         if isinstance(index, slice):
-            rows = self.indices[index]
+            rows = self._read(len(range(len(self))[index]))[index]
             return self.dataset[rows.start : rows.stop : rows.step]
         if isinstance(index, list):
-            return self.dataset[[self.indices[each] for each in index]]
-        return self.dataset[self.indices[index]]
+            rows = self._read(len(index))
+            return self.dataset[[rows[each] for each in index]]
+        return self.dataset[self._read(1)[index]]
 
     def __getitems__(self, indices: Sequence[int]) -> List[Any]:
-        return torch.utils.data.Subset(self.dataset, self.indices).__getitems__(indices)
+        return torch.utils.data.Subset(self.dataset, self._read(len(indices))).__getitems__(indices)
+
+    def _read(self, count: int) -> range:
+        self._rows_read += count
+        return self._rows(self._is_consecutive if self._chosen is None else self._chosen)
 
 
 class Stream(IterableDataset):
@@ -63,9 +80,25 @@ class Stream(IterableDataset):
         self.dataset = dataset
         self._shard = shard
         self._num_shards = num_shards
+        self._first_row = torch.tensor(math.nan, dtype=torch.float64, device="cpu").share_memory_()
+        """A loader's worker may write it."""
 
     def __iter__(self) -> Iterator[Any]:
-        return itertools.islice(self.dataset, self._shard, None, self._num_shards)
+        return itertools.islice(self._all_rows(), self._shard, None, self._num_shards)
+
+    def _all_rows(self) -> Iterator[Any]:
+        worker = torch.utils.data.get_worker_info()
+        rows = iter(self.dataset)
+        for first in itertools.islice(rows, 1):
+            if worker is None or worker.id == 0:
+                self._first_row.fill_(_checksum(first))
+            yield first
+        yield from rows
+
+    def first_row(self) -> Optional[float]:
+        """Returns the checksum of the row with which the newest pass began."""
+        checksum = self._first_row.item()
+        return None if math.isnan(checksum) else checksum
 
     def set_epoch(self, epoch: int) -> None:
         if hasattr(self.dataset, "set_epoch"):

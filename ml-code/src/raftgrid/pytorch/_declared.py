@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any, Dict, List, Mapping
 
-import numpy as np
 import torch
 
 from ..errors import ScriptRefused
 from . import _generators, _settings
+from ._values import Values, assign
 
 
 class Declared:
@@ -19,10 +19,7 @@ class Declared:
         self.tensors: List[Any] = []
         self.optimizers: List[Any] = []
         self.generators: Dict[str, Any] = {}
-        self.values: Dict[Any, Any] = {}
-        """`Run.state`."""
-        self._restored: Dict[Any, Any] = {}
-        """The values of the last restore. Others may be views of the model."""
+        self.values = Values()
         self._stateful: Dict[str, Any] = {}
         self._settings: Dict[str, _settings.Settings] = {}
 
@@ -77,7 +74,7 @@ class Declared:
                     "Run, and pass the frozen layers as trained_later"
                 )
         objects = {name: each.state_dict() for name, each in self._stateful.items()}
-        return {"objects": objects, "values": self.values, "settings": self._settings}
+        return {"objects": objects, "values": self.values.state_dict(), "settings": self._settings}
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """An object that a changed script has added keeps its state."""
@@ -87,9 +84,7 @@ class Declared:
         for name, new in self._settings.items():
             old = state["settings"].get(name, new)
             _settings.apply_changes(self._stateful[name], old, new, self._stateful.values())
-        restored = _assign(self._restored, state["values"])
-        self.values.clear()
-        self.values.update(restored)
+        self.values.load_state_dict(state["values"])
 
 
 def _in_place(declared: Any, stored: Any) -> Any:
@@ -97,37 +92,4 @@ def _in_place(declared: Any, stored: Any) -> Any:
     addresses."""
     if not isinstance(declared, torch.optim.Optimizer) or "state" not in stored:
         return stored
-    return {**stored, "state": _assign(declared.state_dict()["state"], stored["state"])}
-
-
-def _assign(old: Any, new: Any) -> Any:
-    """Returns the new value. It reuses containers, because the script may have other names for
-    them."""
-    if isinstance(old, dict) and isinstance(new, dict):
-        items = {key: _assign(old.get(key), value) for key, value in new.items()}
-        old.clear()
-        old.update(items)
-    elif isinstance(old, list) and isinstance(new, list):
-        old[:] = [*map(_assign, old, new), *new[len(old) :]]
-    elif _is_same_kind_of_array(old, new):
-        _copy(old, new)
-    elif isinstance(old, set) and isinstance(new, set):
-        old.clear()
-        old.update(new)
-    else:
-        return new
-    return old
-
-
-def _copy(target: Any, source: Any) -> None:
-    if isinstance(target, torch.Tensor):
-        target.copy_(source)
-    else:
-        np.copyto(target, source)
-
-
-def _is_same_kind_of_array(old: Any, new: Any) -> bool:
-    is_array = isinstance(old, (torch.Tensor, np.ndarray)) and type(old) is type(new)
-    if not is_array or getattr(old, "requires_grad", False):
-        return False
-    return (old.shape, old.dtype) == (new.shape, new.dtype)
+    return {**stored, "state": assign(declared.state_dict()["state"], stored["state"])}

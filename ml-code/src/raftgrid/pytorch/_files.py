@@ -15,7 +15,8 @@ from ..errors import ScriptRefused
 from . import _parts
 
 _TIMES = "/times"
-"""No relative path has this name."""
+_LINKS = "/links"
+"""No relative path has these names."""
 
 
 class _Version(NamedTuple):
@@ -32,6 +33,9 @@ class Output:
         self._initial = dict(self._versions())
         self._copies: Dict[Tuple[str, _Version], Snapshot] = {}
 
+    def has_changed(self) -> bool:
+        return any(version != self._initial.get(name) for name, version in self._versions())
+
     def save(self) -> Snapshot:
         """Copies only the files that have changed since the last call."""
         copies = {}
@@ -46,12 +50,14 @@ class Output:
                     times[str(path)] = (self.root / path).stat().st_mtime_ns
         self._copies = copies
         files = {name: copy for (name, _), copy in copies.items()}
-        return _parts.pack({**files, _TIMES: _parts.of_json(times)})
+        links = _parts.of_json(dict(self._links()))
+        return _parts.pack({**files, _TIMES: _parts.of_json(times), _LINKS: links})
 
     def restore(self, saved: Snapshot) -> None:
         """Raises ScriptRefused for a name that leads out of the output."""
         files = _parts.unpack(saved)
         times = _parts.to_json(files.pop(_TIMES))
+        self._restore_links(_parts.to_json(files.pop(_LINKS)))
         written = set()
         for name, file in files.items():
             path = self._path_of(name)
@@ -70,6 +76,24 @@ class Output:
             if opened in written:
                 os.lseek(descriptor, 0, os.SEEK_END)  # a log that the script has opened again
 
+    def _links(self) -> Iterator[Tuple[str, str]]:
+        """Yields the links within the output, such as `best`, with their relative targets."""
+        for path in self.root.rglob("*") if self.root.is_dir() else ():
+            if self._is_inner_link(path):
+                yield str(path.relative_to(self.root)), str(path.resolve().relative_to(self.root))
+
+    def _is_inner_link(self, path: Path) -> bool:
+        return path.is_symlink() and path.resolve().is_relative_to(self.root)
+
+    def _restore_links(self, links: Dict[str, str]) -> None:
+        for name, target in links.items():
+            folder, base = os.path.split(name)
+            path = self._path_of(folder) / base
+            path.parent.mkdir(parents=True, exist_ok=True)
+            if path.is_symlink() or not path.is_dir():
+                path.unlink(missing_ok=True)
+                path.symlink_to(os.path.relpath(self._path_of(target), path.parent))
+
     def _path_of(self, name: str) -> Path:
         path = (self.root / name).resolve()
         if not path.is_relative_to(self.root):
@@ -82,7 +106,7 @@ class Output:
     def _versions(self) -> Iterator[Tuple[str, _Version]]:
         for path in self.root.rglob("*") if self.root.is_dir() else [self.root]:
             with contextlib.suppress(FileNotFoundError):
-                if path.is_file():
+                if path.is_file() and not self._is_inner_link(path):
                     yield str(path.relative_to(self.root)), _version(path)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 import json
-from typing import NamedTuple, Sequence
+from typing import Iterator, NamedTuple, Optional, Sequence
 
 from ..errors import ScriptRefused
 from . import _data
@@ -32,8 +32,13 @@ class Message(NamedTuple):
     """The argument of `Run.mean`."""
     data: Sequence[float] = ()
     """The fingerprint of the whole data set."""
-    change: int = 0
-    """A checksum of what the updates have changed, or 0 for nothing."""
+    change: Optional[int] = None
+    """A checksum of what the updates have changed in a sample of the weights. 0 is for nothing, and
+    None for a message that wasn't sent."""
+    epoch: Sequence[int] = ()
+    """Names the epoch of `Run.epochs` that the shard is in."""
+    first_row: Optional[float] = None
+    """A checksum of the row with which the current pass over a stream began."""
 
     def encode(self) -> bytes:
         return json.dumps([self.kind.name, *self[1:]]).encode()
@@ -58,8 +63,34 @@ def check(messages: Sequence[Message]) -> None:
                 f"shard {shard} is at {other.kind.value}, but shard 0 is at {main.kind.value}: "
                 "call run.mean on all shards, and behind run.batches if their lengths differ"
             )
+        if main.kind is other.kind is Kind.EPOCH and main.epoch != other.epoch:
+            raise ScriptRefused(
+                f"shard {shard} ends another epoch than shard 0: use run.batches on all shards, "
+                "and a plain loop for an evaluation"
+            )
         if not _data.are_equal(main.data, other.data):
             raise different_data(f"shard {shard} has another data set than shard 0")
+
+
+def warnings(messages: Sequence[Message]) -> Iterator[str]:
+    """Yields what is probably a mistake of the script."""
+    changes = [each.change for each in messages if each.change]
+    if len(set(changes)) < len(changes):
+        yield (
+            "several shards train on the same batches: "
+            "use run.shard_of(dataset), or add run.shard to the seed of the data"
+        )
+    if all(each.updates > 1 and each.change == 0 for each in messages):
+        yield (
+            "the updates of a round seem to have changed no weight: "
+            "check that the script trains the model that it has passed to raftgrid"
+        )
+    rows = [[each.first_row] for each in messages if each.first_row is not None]
+    if not all(_data.are_equal(rows[0], row) for row in rows):
+        yield (
+            "the stream begins with another row in each shard. If it shuffles, the shards miss "
+            "rows: give it a generator with one seed for all shards, or split it by run.shard"
+        )
 
 
 def different_data(finding: str) -> ScriptRefused:

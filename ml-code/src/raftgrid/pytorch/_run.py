@@ -183,18 +183,22 @@ class Run(Shard):
         if loop is None:
             return
         depth = len(self._scopes)
+        values = self._declared.values
+        before_loop = values.begin_loop()
         try:
             for epoch in range(self._first_epoch(count), count):
                 self._begin_epoch(depth, (*loop, epoch), count)
                 if self._needs_state():
                     self._keep(self._capture(self._place(self._scopes[-1].path), with_model=True))
                 yield epoch
+                values.end_iteration(before_loop)
                 self._end_epoch()
                 if self._has_ended:
                     return
             self._begin_epoch(depth, (*loop, count), count)
             self._keep_final(self._place(self._scopes[-1].path))
         finally:
+            values.end_iteration(before_loop)
             del self._scopes[depth:]
 
     def _first_epoch(self, count: int) -> int:
@@ -222,6 +226,11 @@ class Run(Shard):
     def _end_epoch(self) -> None:
         if self._target is not None:
             self._refuse_other_loops()
+        if self._has_unsynced_batches and self.num_shards > 1:
+            self._warn_once(
+                "the loop over run.batches was left early, so the rest of the epoch had only this "
+                "shard's model: call run.sync() after a break"
+            )
         # Its code has trained without `batches`, or has left them early.
         self._has_unsynced_batches |= self._scopes[-1].loops == 0
         if self._has_unsynced_batches or self._updates:
@@ -237,11 +246,13 @@ class Run(Shard):
                 "after a crash, run.batches skips the passes that are finished. If the script "
                 f"skips them too, the job ends too early: {_own_resume.ADVICE}"
             )
+        before_loop = self._declared.values.begin_loop()
         cursor = self._open(loader, loop)
         self._cursor = cursor
         try:
             yield from self._train(cursor, loop, _length(loader))
         finally:
+            self._declared.values.end_iteration(before_loop)
             if self._cursor is cursor:
                 self._cursor = None
                 self._pending_state = None
@@ -271,8 +282,16 @@ class Run(Shard):
                 self._refuse_other_loops()
             with self._refusals():
                 cursor.seek(self._target["position"], self._target["marks"])
+            self._check_first_step(cursor, self._target["first number"])
             self._arrive()
         return cursor
+
+    def _check_first_step(self, cursor: Cursor, stored: Optional[int]) -> None:
+        if stored is not None and cursor.first_number != stored:
+            self._refuse(
+                f"the loop began at step {stored}, but now begins at {cursor.first_number}. "
+                "run.batches would skip the finished steps again: remove the script's own resume"
+            )
 
     def _train(self, cursor: Cursor, loop: _Path, length: Optional[int]) -> Iterator[Any]:
         has_synced = False
@@ -322,11 +341,17 @@ class Run(Shard):
 
     def _sync(self, kind: Kind) -> None:
         # A batch can change the model without an optimizer, as that of a batch norm does.
-        if self._has_unsynced_batches:
-            self._updates = max(self._updates, 1)
+        has_no_update = self._has_unsynced_batches and not self._updates
+        self._updates += has_no_update
         self._has_unsynced_batches = False
         self._has_stepped = False
-        super()._sync(kind)
+        messages = self._average(kind, epoch=self._scopes[-1].path)
+        has_changed = len(messages) > 1 and bool(messages[self.shard].change)
+        if has_no_update and has_changed and self._declared.optimizers:
+            self._warn_once(
+                "the weights change without a step of the given optimizers, so `every` doesn't "
+                "count: pass a new optimizer to run.declare"
+            )
 
     def _begin_loop(self) -> Optional[_Path]:
         """Returns None if the loop is empty: the job or the stored state is behind it."""
@@ -354,6 +379,7 @@ class Run(Shard):
             "scopes": [vars(scope) for scope in self._scopes],
             "position": cursor.fetched if cursor else 0,
             "marks": cursor.marks() if cursor else {},
+            "first number": cursor.first_number if cursor else None,
         }
 
     def _stored_scope(self, depth: int) -> _Scope:

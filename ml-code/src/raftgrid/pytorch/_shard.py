@@ -8,7 +8,7 @@ import logging
 import os
 import sys
 from pathlib import Path
-from typing import Any, Dict, Iterator, List, Mapping, NoReturn, Optional, Union
+from typing import Any, Dict, Iterator, List, Mapping, NoReturn, Optional, Sequence, Union
 
 import torch
 
@@ -51,6 +51,7 @@ class Shard:
         self._target: Optional[Dict[str, Any]] = None
         """The place of the stored state in the loop, until the script has reached it."""
         self._fingerprint: Optional[List[float]] = None
+        self._stream: Optional[_data.Stream] = None
         self._metrics: Dict[str, List[Any]] = {}
         self._warnings: set[str] = set()
         info = self._trainer.backend.info
@@ -84,7 +85,7 @@ class Shard:
     def state(self) -> Dict[Any, Any]:
         """Values of this shard that survive a crash, such as the best accuracy so far. They may be
         numbers, strings, tensors, arrays, lists and dicts."""
-        return self._declared.values
+        return self._declared.values.items
 
     def shard_of(self, data: Any, consecutive: Optional[bool] = None) -> Any:
         """Returns this shard's part of the data. The shards together have each row once.
@@ -106,7 +107,10 @@ class Shard:
         if self._is_in_job and self._fingerprint is None:
             self._fingerprint = _data.fingerprint(data)
             self._compare_first_data()
-        return _data.split(data, self.shard, self.num_shards, consecutive)
+        own = _data.split(data, self.shard, self.num_shards, consecutive)
+        if isinstance(own, _data.Stream) and self._stream is None:
+            self._stream = own
+        return own
 
     def record(self, **metrics: Any) -> None:
         """Adds numbers to the job's curves, which show their means for each round. It doesn't wait
@@ -129,6 +133,8 @@ class Shard:
         if state := self._rounds.journal.state:
             self._target = _parts.to_values(state[self._of_rank("place")])
         atexit.register(self._check_end, os.getpid())
+        if self._trainer.backend.info.seed:
+            self._warn_once("only job.rounds() uses --seed: pass the seed to your script instead")
         self._compare_first_data()
 
     def _compare_first_data(self) -> None:
@@ -148,16 +154,17 @@ class Shard:
         module = self._declared.as_one_module()
         return Weights(self._trainer, module, self._averaging._replace(trained_later=later))
 
-    def _sync(self, kind: Kind) -> None:
-        """Replaces the model by the job's next one."""
-        messages = self._exchange(Message(kind, self._updates))
+    def _average(self, kind: Kind, epoch: Sequence[int] = ()) -> List[Message]:
+        """Replaces the model by the job's next one. Returns what `_exchange` does."""
+        is_first = self._rounds is not None and self._rounds.round == 0
+        # At other syncs, the shards may be in different passes.
+        stream = self._stream if is_first or kind is Kind.EPOCH else None
+        first_row = stream.first_row() if stream else None
+        messages = self._exchange(Message(kind, self._updates, epoch=epoch, first_row=first_row))
         self._updates = 0
-        changes = [each.change for each in messages if each.change]
-        if len(set(changes)) < len(changes):
-            self._warn_once(
-                "several shards train on the same batches: "
-                "use run.shard_of(dataset), or add run.shard to the seed of the data"
-            )
+        for warning in _messages.warnings(messages):
+            self._warn_once(warning)
+        return messages
 
     def _check_loader(self, loader: Any) -> None:
         """The generators of a loader's workers are in other processes. Those that end with each
@@ -316,13 +323,24 @@ class Shard:
                 f"after a restart, the script of shard {self.shard} ended before it had reached "
                 "the job's round: loop over run.epochs, and remove the script's own resume"
             )
-        elif self._updates and not self._has_ended:
-            _log.warning(
-                "raftgrid: the job's model lacks the last %d updates of shard %d: "
-                "call run.sync() after a break",
-                self._updates,
-                self.shard,
+            return
+        if self._updates and not self._has_ended:
+            self._warn_once(
+                f"the job's model lacks the last {self._updates} updates of shard {self.shard}: "
+                "call run.sync() after a break"
             )
+        if self.shard > 0:
+            self._name_own_outputs()
+
+    def _name_own_outputs(self) -> None:
+        info = self._trainer.backend.info
+        for name in info.outputs:
+            output = self._outputs[name]
+            if output.root.is_dir() and output.has_changed():
+                self._warn_once(
+                    f"the job's output {name} has only the files of the main shard; for those of "
+                    f"shard {self.shard}, run: gridctl artifact ls {info.task_id}/outputs"
+                )
 
     def _refuse(self, reason: str) -> NoReturn:
         self._report(reason)

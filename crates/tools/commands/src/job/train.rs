@@ -53,7 +53,7 @@ pub struct Train {
     pub quorum: Option<u32>,
     #[structopt(flatten)]
     pub rules: RoundRules,
-    /// Seed of the model and of every step
+    /// Seed of job.seed and of every step of job.rounds()
     #[structopt(long, default_value = "0", value_name = "N")]
     pub seed: u64,
     /// Share of the gradients to compute twice and compare, 0 to 1
