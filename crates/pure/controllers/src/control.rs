@@ -26,6 +26,7 @@ use crate::cancel::Cancel;
 use crate::clock::ClusterClock;
 use crate::config::Config;
 use crate::deadlines;
+use crate::deadlocks::Deadlocks;
 use crate::dependents;
 use crate::drains;
 use crate::jitter::Jitter;
@@ -39,7 +40,6 @@ use crate::rounds::Rounds;
 use crate::scheduler::Scheduler;
 use crate::schedules::Schedules;
 use crate::shards::{self, Shards};
-use crate::site_deadlocks::SiteDeadlocks;
 use crate::step_context::StepContext;
 use crate::types::{Action, Input, Millis, Outage};
 use crate::view::{Touched, View, number};
@@ -70,7 +70,7 @@ struct Controllers {
     cancel: Cancel,
     shards: Shards,
     archives: Archives,
-    site_deadlocks: SiteDeadlocks,
+    deadlocks: Deadlocks,
     rounds: Rounds,
     artifact_expiry: ArtifactExpiry,
     schedules: Schedules,
@@ -90,7 +90,7 @@ impl Control {
                 cancel: Cancel::default(),
                 shards: Shards::default(),
                 archives: Archives::default(),
-                site_deadlocks: SiteDeadlocks::default(),
+                deadlocks: Deadlocks::default(),
                 rounds: Rounds::default(),
                 artifact_expiry: ArtifactExpiry::default(),
                 schedules: Schedules::default(),
@@ -361,10 +361,10 @@ impl Controllers {
         let shards_wake = self.shards.step(context, &self.liveness, outbox);
         // With only a part of the queue, it would pass over tasks with a higher priority.
         if loaded {
-            if self.site_deadlocks.step(context, outbox) {
+            if self.deadlocks.step(context, outbox) {
                 self.scheduler.on_wake(context.view);
             }
-            self.scheduler.step(context, &self.liveness, &self.site_deadlocks, outbox);
+            self.scheduler.step(context, &self.liveness, &self.deadlocks, outbox);
         }
         self.artifact_expiry.step(context, outbox);
         self.job_retention.step(context, outbox);
@@ -374,7 +374,7 @@ impl Controllers {
             drains_wake,
             deadlines_wake,
             shards_wake,
-            self.site_deadlocks.next_wake(),
+            self.deadlocks.next_wake(),
             self.liveness.next_wake(context.config),
             self.leases.next_wake(),
             self.cancel.next_wake(context),

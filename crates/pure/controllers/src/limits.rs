@@ -171,6 +171,5 @@ pub const GONE_AFTER_MS: u64 = 10 * 60 * 1_000;
 pub const STOP_EXTRA_MS: u64 = 2_000;
 /// Longest grace period of a worker that the leader waits for, in milliseconds.
 pub const STOP_GRACE_MS_MAX: u64 = 60 * 60 * 1_000;
-/// A training that lacks a site waits for so many lease TTLs before it takes the site from a later
-/// one.
-pub const SITE_WAIT_LEASES: u64 = 3;
+/// A job that is blocked waits for so many lease TTLs before it takes slots from a later one.
+pub const DEADLOCK_WAIT_LEASES: u64 = 3;

@@ -63,6 +63,8 @@ pub struct ClientSettings {
     elements_max: u32,
     start_timeout_ms: u64,
     workers: u64,
+    /// Of each worker.
+    slots: u32,
     raise_us: u64,
     train_jobs: u64,
     unruly: u64,
@@ -80,6 +82,7 @@ impl ClientSettings {
             elements_max: plan.elements_max,
             start_timeout_ms: plan.start_timeout_ms,
             workers: u64::from(plan.workers),
+            slots: plan.slots,
             raise_us: plan.raise_ms * 1_000,
             train_jobs: plan.train_jobs,
             unruly: plan.unruly,
@@ -278,7 +281,7 @@ impl Client {
                 self.number,
                 made,
                 unruly,
-                self.settings.workers,
+                (self.settings.workers, self.settings.slots),
                 &mut self.rng,
             );
             if let Some(scenario) = TrainScenario::new(&name) {

@@ -97,6 +97,7 @@ pub const MUTANTS: &[Mutant] = &[
         "a resume changes the arguments of steps that are replayed",
     ),
     mutant("history_ignores_quota", "a job pauses at its quota, and keeps its optional history"),
+    mutant("pinned_shards_hold_slots", "two jobs with pinned shards wait for each other's slots"),
     mutant("watch_gap", "the controllers miss a change"),
     mutant(
         "replaced_version_read",

@@ -30,6 +30,10 @@ const PREFIX: &str = "train-";
 const UNRULY: &str = "unruly-";
 /// Is in the names of jobs that tie their shards to `SITES`.
 const AT_SITES: &str = "sites-";
+/// Is in the names of jobs with pinned shards.
+const PINNED: &str = "pinned-";
+/// Such a job needs a slot for each shard, also if its shards are tied to sites.
+const PINNED_SLOTS_OF_WORKER: u32 = 4;
 /// The workers are at these sites, in turn.
 pub const SITES: [&str; 2] = ["north", "south"];
 /// Follows the name of a pipeline in that of its train job.
@@ -54,6 +58,8 @@ pub struct TrainScenario {
     first_rounds: u64,
     /// Its trainers sometimes send different gradients, or gradients with NaN.
     pub is_unruly: bool,
+    /// Its script is a loop, which ends by itself after `rounds`. The job's rounds are a limit.
+    pub pins_shards: bool,
     /// Otherwise each attempt computes other gradients.
     pub is_deterministic: bool,
     /// The workers are its aggregators.
@@ -122,13 +128,24 @@ fn number(rng: &mut Rng) -> f32 {
 }
 
 impl TrainScenario {
-    /// Returns a new, unique name, for a cluster with so many workers.
-    pub fn name(client: usize, made: u64, is_unruly: bool, workers: u64, rng: &mut Rng) -> String {
-        let unruly = if is_unruly { UNRULY } else { "" };
+    /// Returns a new, unique name, for a cluster with so many workers, and slots on each.
+    pub fn name(
+        client: usize,
+        made: u64,
+        is_unruly: bool,
+        (workers, slots): (u64, u32),
+        rng: &mut Rng,
+    ) -> String {
         let number = rng.next() >> 16;
+        let has_room = workers > 1 && slots >= PINNED_SLOTS_OF_WORKER;
+        let kind = match (is_unruly, has_room && number.is_multiple_of(3)) {
+            (true, _) => UNRULY,
+            (false, true) => PINNED,
+            (false, false) => "",
+        };
         let step = if number.is_multiple_of(5) { STEP } else { "" };
         let sites = if number.is_multiple_of(4) && workers > 1 { AT_SITES } else { "" };
-        format!("{PREFIX}{unruly}{sites}{client}-{made}-{number:012x}{step}")
+        format!("{PREFIX}{kind}{sites}{client}-{made}-{number:012x}{step}")
     }
 
     /// Returns the job with this name, or `None` if it isn't the name of a train job.
@@ -150,12 +167,17 @@ impl TrainScenario {
         // Some jobs are long enough for a checkpoint.
         let is_long = rng.chance(200);
         let rounds = if is_long { rng.between(6, 9) } else { rng.between(2, 5) };
-        let has_states = rng.chance(300);
+        let pins_shards = rest.starts_with(PINNED);
+        let has_states = rng.chance(300) || pins_shards;
+        let workers = u32::try_from(rng.between(1, 4)).unwrap_or(1);
+        // At its limit, the loop of a pipeline fails.
+        let may_be_cut_short = !(pins_shards && name.ends_with(STEP));
         Some(Self {
             name: name.to_owned(),
             shards,
             rounds,
             is_unruly: rest.starts_with(UNRULY),
+            pins_shards,
             sums_on_workers,
             has_states,
             changes_arguments: rng.chance(if has_states { 600 } else { 100 }),
@@ -164,13 +186,17 @@ impl TrainScenario {
             optimizer,
             combine_of_spec: combine.clone().filter(|_| in_spec),
             combine: combine.filter(|_| !in_spec),
-            workers: u32::try_from(rng.between(1, 4)).unwrap_or(1),
+            workers: if pins_shards { shards } else { workers },
             seed: rng.next() >> 8,
             verify: *rng.pick(&[0.0, 0.0, 0.2, 1.0]).unwrap_or(&0.0),
             is_deterministic: !rng.chance(if sums_on_workers { 500 } else { 200 }),
             retain_rounds: if rng.chance(500) { RETAIN_ROUNDS_MIN } else { 0 },
             shapes,
-            first_rounds: if rng.chance(150) { rng.between(1, rounds) } else { rounds },
+            first_rounds: if may_be_cut_short && rng.chance(150) {
+                rng.between(1, rounds)
+            } else {
+                rounds
+            },
         })
     }
 
@@ -445,7 +471,7 @@ mod tests {
         let mut algorithms = BTreeSet::new();
         let mut models = BTreeSet::new();
         for made in 0..300 {
-            let name = TrainScenario::name(1, made, rng.chance(300), 2, &mut rng);
+            let name = TrainScenario::name(1, made, rng.chance(300), (2, 4), &mut rng);
             let scenario = TrainScenario::new(&name).expect("a train job's name");
             let combine =
                 scenario.combine_of_spec.clone().or(scenario.combine.clone()).unwrap_or_default();
@@ -472,7 +498,7 @@ mod tests {
     #[test]
     fn wrong_gradients_always_differ_from_the_correct_one() {
         let mut rng = Rng::new(3);
-        let scenario = TrainScenario::new(&TrainScenario::name(0, 1, true, 2, &mut rng))
+        let scenario = TrainScenario::new(&TrainScenario::name(0, 1, true, (2, 4), &mut rng))
             .expect("a train job's name");
         let model = scenario.first_model();
         let all = [Payload::Correct, Payload::Different, Payload::NotFinite]

@@ -4,7 +4,7 @@
 //! computes the gradient and pushes it until it gets an Ack. If an answer is lost, it pushes again,
 //! to any replica. It also repeats some pushes needlessly, and trainers of unruly jobs sometimes
 //! send wrong gradients. If the workers are the job's aggregators, it offers its gradients, and
-//! takes updates from the slice ports of the others.
+//! takes updates from the slice ports of the others. The trainer of a pinned shard ends by itself.
 
 mod output;
 mod shard_state;
@@ -44,6 +44,9 @@ const REPEAT_SHARE: u64 = 80;
 /// for which a gradient with NaN is sent first. Both per mille.
 const UNRULY_SHARE: u64 = 200;
 
+/// Share of the steps of pinned shards in which the script crashes, per mille.
+const CRASH_SHARE: u64 = 40;
+
 /// Share of the slice ports that have a fault, per mille.
 const FAULTY_PORT_SHARE: u64 = 300;
 
@@ -81,6 +84,8 @@ pub struct Trainer {
     rng: Rng,
     stage: Stage,
     steps: VecDeque<ShardStep>,
+    /// Its step only says which state and model its script ends with.
+    has_job_ended: bool,
     model: Option<(u64, Vec<u8>)>,
     /// The optimizer's state for `model`.
     state: Option<Vec<u8>>,
@@ -140,6 +145,7 @@ impl Trainer {
             rng,
             stage: Stage::Init,
             steps: VecDeque::new(),
+            has_job_ended: false,
             model: None,
             state: None,
             part: ModelPart::PART_MODEL,
@@ -169,6 +175,7 @@ impl Trainer {
 
     fn end_step(&mut self) {
         self.steps.pop_front();
+        self.has_job_ended = false;
         self.shard_state = ShardState::default();
     }
 
@@ -201,6 +208,10 @@ impl Trainer {
                 }),
                 Some(step) => {
                     let Some(request) = self.missing_input(&step) else {
+                        if self.is_behind_loop(&step) {
+                            self.end_script(step.round);
+                            return None;
+                        }
                         self.compute(&step, checks);
                         self.due_ms = now_ms + self.rng.around(compute_ms);
                         return None;
@@ -306,7 +317,7 @@ impl Trainer {
             lease_epoch: self.lease.epoch,
             optimizer: self.scenario.optimizer.clone(),
             combine: self.scenario.combine.clone(),
-            pins_shards: false,
+            pins_shards: self.scenario.pins_shards,
             offered_digest: None,
             platform_fingerprint: Vec::new(),
         };
@@ -347,6 +358,9 @@ impl Trainer {
             checks.add_violation(format!(
                 "25: round {round} shard {shard} of {job} got the wrong cursor {cursor}"
             ));
+        }
+        if self.scenario.pins_shards && self.rng.chance(CRASH_SHARE) {
+            return self.fail();
         }
         let unruly = self.scenario.is_unruly && self.rng.chance(UNRULY_SHARE);
         // A job is rejected if a shard's gradient is refused on two nodes. So only one such
@@ -404,7 +418,10 @@ impl Trainer {
             Some(Response::NextShards(Ok(answer))) => {
                 self.steps = answer.steps.iter().cloned().collect();
                 self.holder.iter().for_each(|(holder, _)| holder.release(answer.rounds_committed));
-                if answer.finished {
+                if let Some(step) = answer.step_after_end.as_ref() {
+                    self.has_job_ended = true;
+                    self.steps.push_back(step.clone());
+                } else if answer.finished {
                     self.end_training(answer);
                 }
             }

@@ -250,6 +250,18 @@ const CASES: &[TestCase] = &[
             plan.duplicates = 50;
         },
     },
+    TestCase {
+        holds: "jobs that each need all their trainers don't block each other",
+        mutant: "pinned_shards_hold_slots",
+        nodes: 1,
+        add_faults: |plan, rng| {
+            plan.focus_on(Focus::Training, rng);
+            plan.workers = 2;
+            plan.unruly = 0;
+            plan.train_jobs = 1_000;
+            plan.faults_ms = 6_000;
+        },
+    },
 ];
 
 fn keys(plan: &mut RunSpec, _: &mut Rng) {

@@ -89,6 +89,7 @@ fn train_jobs_give_the_same_models_with_and_without_faults() {
     let happened = [
         "train job done",
         "job with sites",
+        "job with pinned shards",
         "round committed",
         "gradient acknowledged under fire",
         "gradient again",

@@ -36,11 +36,11 @@ use raftgrid_proto::v1::{
     Assign, Assignment, Command_oneof_kind, Phase, PreemptTask, TaskRow, TaskStatus,
 };
 
+use crate::deadlocks::Deadlocks;
 use crate::jobs;
 use crate::limits::{HELD_BACK_CHECK_MS, HOSTS_REINDEXED_MAX, PASS_PLACED_MAX};
 use crate::liveness::Liveness;
 use crate::outbox::{Outbox, Subject, Verdict};
-use crate::site_deadlocks::SiteDeadlocks;
 use crate::step_context::StepContext;
 use crate::suspects;
 use crate::timers::Timers;
@@ -77,7 +77,7 @@ pub(crate) struct Scheduler {
 struct LeaderGate<'a> {
     context: &'a StepContext<'a>,
     liveness: &'a Liveness,
-    sites: &'a SiteDeadlocks,
+    deadlocks: &'a Deadlocks,
     outbox: &'a Outbox,
 }
 
@@ -94,7 +94,7 @@ impl Gate for LeaderGate<'_> {
         gang_is_free
             && self.outbox.is_free(&Subject::Task(task))
             && jobs::wants_tasks(view, row)
-            && self.sites.admits(row)
+            && self.deadlocks.admits(row)
     }
 }
 
@@ -214,7 +214,7 @@ impl Scheduler {
         &mut self,
         context: &StepContext<'_>,
         liveness: &Liveness,
-        sites: &SiteDeadlocks,
+        deadlocks: &Deadlocks,
         outbox: &mut Outbox,
     ) {
         let view = context.view;
@@ -238,7 +238,7 @@ impl Scheduler {
         if !self.planner.has_work() || !outbox.has_capacity() {
             return;
         }
-        let mut gate = LeaderGate { context, liveness, sites, outbox };
+        let mut gate = LeaderGate { context, liveness, deadlocks, outbox };
         let plan = self.planner.plan(context.now, PASS_PLACED_MAX, &mut gate);
         self.more = plan.more || unread;
         plan.not_admitted.iter().for_each(|task| self.postpone(view, *task));

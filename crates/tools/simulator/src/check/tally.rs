@@ -24,6 +24,7 @@ pub fn tally(rows: &dyn Rows) -> Result<BTreeMap<&'static str, u64>, RowsError> 
         if row.get_job().get_spec().field_type == "train" {
             add("train job", 1);
             add("job with sites", u64::from(row.get_job().get_spec().get_train().sites.len() > 1));
+            add("job with pinned shards", u64::from(row.get_job().pins_shards));
             add("train job done", u64::from(row.get_job().phase == JobPhase::JOB_COMPLETED));
             add("round committed", row.get_job().rounds_committed);
             add("gradient accepted", row.get_job().accepted);

@@ -1,8 +1,9 @@
 //! What a simulated trainer does after the last round: it loads the final model, and makes its
 //! output and its result from it.
 
+use raftgrid_proto::exit_code;
 use raftgrid_proto::outputs::artifact_of;
-use raftgrid_proto::v1::NextShardsResponse;
+use raftgrid_proto::v1::{NextShardsResponse, ShardStep};
 use raftgrid_replica::ports::{ArtifactMeta, Purpose};
 use raftgrid_worker::executor::Exit;
 
@@ -18,9 +19,25 @@ const TORN_SHARE: u64 = 300;
 impl Trainer {
     /// Handles the answer that says that there are no more steps.
     pub(super) fn end_training(&mut self, answer: &NextShardsResponse) {
-        if self.scenario.has_output && ["JOB_STORING", "JOB_COMPLETED"].contains(&&*answer.phase) {
+        if self.scenario.pins_shards {
+            self.exit = Some(Exit { code: exit_code::CANCELLED, ..Exit::default() });
+        } else if ["JOB_STORING", "JOB_COMPLETED"].contains(&&*answer.phase) {
+            self.end_script(answer.model_version);
+        } else {
+            self.exit = Some(Exit::default());
+        }
+    }
+
+    /// Whether the script of a pinned shard ends where this step would begin.
+    pub(super) fn is_behind_loop(&self, step: &ShardStep) -> bool {
+        self.scenario.pins_shards && (self.has_job_ended || step.round >= self.scenario.rounds)
+    }
+
+    /// `version` is that of the final model.
+    pub(super) fn end_script(&mut self, version: u64) {
+        if self.scenario.has_output {
             let is_torn = self.rng.chance(TORN_SHARE);
-            self.stage = Stage::Output { version: answer.model_version, is_torn };
+            self.stage = Stage::Output { version, is_torn };
         } else {
             self.exit = Some(Exit::default());
         }

@@ -52,6 +52,7 @@ impl Worker {
         for lease in due {
             let request =
                 self.trainers.get_mut(&lease).and_then(|it| it.wake(now, compute_ms, checks));
+            self.note_exit(now, &lease);
             if let Some(request) = request {
                 let timeout_ms =
                     if matches!(request, Request::Upload(_)) { UPLOAD_MS } else { CALL_MS };
@@ -96,7 +97,12 @@ impl Worker {
     ) {
         let Some(trainer) = self.trainers.get_mut(lease) else { return };
         trainer.handle_response(now, response, checks);
-        if let (Some(exit), Some(process)) = (trainer.exit(), self.processes.get_mut(lease)) {
+        self.note_exit(now, lease);
+    }
+
+    fn note_exit(&mut self, now: u64, lease: &LeaseId) {
+        let exit = self.trainers.get(lease).and_then(Trainer::exit);
+        if let (Some(exit), Some(process)) = (exit, self.processes.get_mut(lease)) {
             *process = (now, exit);
         }
     }

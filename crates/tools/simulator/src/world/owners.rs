@@ -81,7 +81,10 @@ impl World {
         let (leader, mut jobs) = self.trainings_at_leader()?;
         jobs.retain(|(job, scenario)| {
             let is_short = job.rounds_committed < scenario.rounds;
+            let is_at_limit = job.phase == JobPhase::JOB_PAUSED
+                && job.get_spec().get_train().rounds < scenario.rounds;
             job.phase == JobPhase::JOB_CANCELLED
+                || (scenario.pins_shards && is_at_limit)
                 || (job.phase == JobPhase::JOB_COMPLETED && is_short)
         });
         self.checks.training.interrupted.extend(jobs.iter().map(|(job, _)| job.job_id.clone()));
