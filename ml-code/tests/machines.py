@@ -34,12 +34,13 @@ class Machines:
         """Returns where the test finds a path of a machine."""
         return self.folder / name / path.relative_to(self.disk)
 
-    def start(self, name):
-        """Starts a machine with an empty disk."""
+    def start(self, name, size=None):
+        """Starts a machine with an empty disk. `path_on` can't see one with a size, such as 70m."""
         own = self.folder / name
         shutil.rmtree(own, ignore_errors=True)
         own.mkdir()
-        mount = ["sh", "-c", 'mount --bind "$0" "$1" && shift && exec "$@"', own, self.disk]
+        kind = f"-t tmpfs -o size={size}" if size else "--bind"
+        mount = ["sh", "-c", f'mount {kind} "$0" "$1" && shift && exec "$@"', own, self.disk]
         flags = ["--node-id", name, "--dir", self.disk / "worker", "--checkpoint-dir", self.disk]
         flags += ["--endpoints", self.grid.endpoints(), "--python", sys.executable, "--slots", "1"]
         flags += ["--preset", "local", "--http-addr", "off"]

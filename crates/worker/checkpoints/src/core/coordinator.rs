@@ -180,6 +180,10 @@ impl Coordinator {
         if is_interrupted {
             return self.end(End::Interrupted(first_interrupted));
         }
+        if self.stored.newest.is_none() && listings.iter().all(|it| it.written.is_empty()) {
+            let why = format!("the program hasn't created {} yet", self.given.root);
+            return self.warn_if_late(now_ms, why).into_iter().collect();
+        }
         let Some(why) = draft.obstacle else {
             self.waiting_since_ms = None;
             return Vec::new();

@@ -68,6 +68,14 @@ impl Judged<'_> {
         weights.map(|(_, version)| *version)
     }
 
+    fn is_byproduct(&self) -> bool {
+        let mut weights = self.data.iter().filter(|(path, _)| paths::has_weights(path));
+        match self.save.top {
+            Some(top) => paths::is_byproduct(top),
+            None => weights.all(|(path, _)| paths::is_byproduct(path)),
+        }
+    }
+
     /// A file with the program's settings beside an old model is no progress.
     fn is_progress(&self) -> bool {
         let has_only_old_weights =
@@ -142,7 +150,8 @@ impl Basis<'_> {
     }
 
     /// Returns the saves from which the program can resume. Those with weights come before others,
-    /// such as samples. Then the loose files count only if there is nothing else.
+    /// such as samples, and a training state before a best model. Then the loose files count only
+    /// if there is nothing else.
     fn checkpoints<'a>(&self, all: &'a [Judged<'a>]) -> Vec<&'a Judged<'a>> {
         let with_data = || all.iter().filter(|it| !it.data.is_empty());
         if self.rules.has_pattern() {
@@ -151,7 +160,8 @@ impl Basis<'_> {
         }
         let rank = |it: &Judged<'_>| {
             let is_known = it.save.format != Format::Unknown;
-            (is_known || it.weights().next().is_some(), it.save.top.is_some())
+            let has_weights = is_known || it.weights().next().is_some();
+            (has_weights, !it.is_byproduct(), it.save.top.is_some())
         };
         let best = with_data().map(rank).max();
         with_data().filter(|it| Some(rank(it)) == best).collect()
@@ -312,11 +322,12 @@ fn series_with_data(all: &[Judged<'_>]) -> BTreeSet<Option<String>> {
     with_data.map(|it| it.save.top.map(paths::series)).collect()
 }
 
-/// Prefers a file that can hold a model to a marker or a counter.
+/// Prefers a file that can hold a model to a marker or a counter, and `last.pt` to `best.pt`.
 fn newest_loose_file<'a>(data: &[(&'a str, &Version)]) -> Option<(i64, &'a str)> {
     let key = |(path, version): &(&'a str, &Version)| {
         let is_large = version.entry.file_bytes() > Some(POINTER_BYTES_MAX);
-        ((paths::has_weights(path), is_large), version.entry.modified_ns, *path)
+        let by_name = (!paths::is_byproduct(path), paths::names_state(path));
+        ((paths::has_weights(path), by_name, is_large), version.entry.modified_ns, *path)
     };
     data.iter().map(key).max().map(|(_, at_ns, path)| (at_ns, path))
 }

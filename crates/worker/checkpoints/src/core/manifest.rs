@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::listing::{Entry, Kind};
 use super::paths;
+use super::rules::Rules;
 
 /// A piece of a file, stored as an artifact.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,9 +67,23 @@ impl Manifest {
         serde_json::to_vec(self).expect("all keys are text")
     }
 
+    /// Chooses the newest checkpoint again, if the job has got a pattern that it doesn't match.
+    pub fn apply_pattern(&mut self, rules: &Rules) {
+        if self.newest.as_deref().is_some_and(|path| rules.matches_pattern(path)) {
+            return;
+        }
+        let matching = self.entries.keys().filter(|path| rules.matches_pattern(path));
+        let newest = matching.max_by_key(|path| (self.modified_ns(path), path.len(), *path));
+        self.newest = newest.or(self.newest.as_ref()).cloned();
+    }
+
     /// Returns the mtime of the newest file of its newest checkpoint.
     pub(super) fn newest_ns(&self) -> Option<i64> {
-        let all = paths::tree(&self.entries, self.newest.as_deref()?).map(|(_, it)| &it.entry);
+        self.modified_ns(self.newest.as_deref()?)
+    }
+
+    fn modified_ns(&self, top: &str) -> Option<i64> {
+        let all = paths::tree(&self.entries, top).map(|(_, it)| &it.entry);
         all.filter(|entry| entry.file_bytes().is_some()).map(|entry| entry.modified_ns).max()
     }
 

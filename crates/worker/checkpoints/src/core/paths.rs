@@ -51,6 +51,13 @@ const WEIGHTS_ENDINGS: [&str; 7] =
 /// Words in the names of folders that have one checkpoint.
 const STEP_WORDS: [&str; 5] = ["step", "epoch", "iter", "checkpoint", "ckpt"];
 
+/// Words in the names of models that a program makes beside its training state.
+const BYPRODUCT_WORDS: [&str; 4] = ["best", "final", "ema", "swa"];
+/// Words in the names of files with a training state, beside `STEP_WORDS`.
+const STATE_WORDS: [&str; 4] = ["last", "latest", "snapshot", "state"];
+/// A number behind one of these words counts steps. Behind others, it may be a rank.
+const COUNTER_WORDS: [&str; 3] = ["step", "epoch", "iter"];
+
 /// Returns the last part of a path.
 pub fn name(path: &str) -> &str {
     path.rsplit_once('/').map_or(path, |(_, name)| name)
@@ -112,6 +119,31 @@ pub(super) fn names_step(path: &str) -> bool {
     let name = name(path).to_lowercase();
     let is_number = name.bytes().all(|byte| byte.is_ascii_digit());
     is_numbered(path) && (is_number || STEP_WORDS.iter().any(|word| name.contains(word)))
+}
+
+/// Whether a part of the path has one of these words, as `model_best.pt` has `best`.
+pub(super) fn has_word(path: &str, words: &[&str]) -> bool {
+    let mut found = path.split(|letter: char| !letter.is_ascii_alphabetic());
+    found.any(|own| words.iter().any(|word| own.eq_ignore_ascii_case(word)))
+}
+
+/// Whether the path names a model from which a program hardly resumes, such as `best.pt`.
+pub(super) fn is_byproduct(path: &str) -> bool {
+    has_word(path, &BYPRODUCT_WORDS)
+}
+
+/// Whether the name says that a file has a training state: `last.pt`, but not `model.pt`.
+pub(super) fn names_state(path: &str) -> bool {
+    let stem = name(path).split('.').next().unwrap_or_default();
+    has_word(stem, &STATE_WORDS) || has_word(stem, &STEP_WORDS)
+}
+
+/// Whether the only number in the name counts steps: `epoch_3.pt`, but not `ckpt_3.pt`.
+pub(super) fn counts_steps(path: &str) -> bool {
+    let series = series(&name(path).to_lowercase());
+    let Some((before, after)) = series.split_once('#') else { return false };
+    let before = before.trim_end_matches(['_', '-', '=']);
+    after.matches('#').count() == 1 && COUNTER_WORDS.iter().any(|word| before.ends_with(word))
 }
 
 fn has_side_name(path: &str) -> bool {

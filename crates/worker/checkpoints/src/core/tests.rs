@@ -369,6 +369,44 @@ fn one_file_that_is_saved_again_and_again_needs_no_quiet() {
 }
 
 #[test]
+fn files_that_count_steps_need_no_quiet_but_those_of_ranks_do() {
+    let folders = [
+        ("epoch_1.pt best.pt epoch_2.pt", "epoch_2.pt"),
+        ("epoch_1.pt", ""),
+        ("ckpt_0.pt ckpt_1.pt", ""),
+        ("epoch_1_rank0.pt epoch_1_rank1.pt", ""),
+        ("epoch_1.pt optimizer.pt epoch_2.pt", ""),
+    ];
+    for (names, newest) in folders {
+        let mut gang = Gang::new();
+        gang.write(0, "", names);
+        names.split(' ').for_each(|name| gang.signs(0, name).content = Content::Whole);
+        assert_eq!(gang.settle(), newest, "{names}");
+    }
+}
+
+#[test]
+fn a_pattern_of_a_resume_chooses_from_the_stored_files() {
+    let mut gang = Gang::new();
+    gang.write(0, "", "net-9.pt net-10.pt export.pt");
+    gang.be_quiet();
+    assert_eq!(gang.settle(), "export.pt");
+    gang.spec.pattern = "net-*".to_owned();
+    gang.stored.apply_pattern(&Rules::new(&gang.spec, 2, None).expect("a valid glob"));
+    assert_eq!(gang.stored.newest.as_deref(), Some("net-10.pt"));
+}
+
+#[test]
+fn a_folder_that_the_program_does_not_create_gives_a_warning() {
+    let mut gang = Gang::new();
+    gang.settle();
+    assert_eq!(gang.said, []);
+    gang.now_s += 121;
+    gang.settle();
+    assert!(gang.has_said("hasn't created"));
+}
+
+#[test]
 fn a_job_can_name_a_marker_and_a_pattern() {
     let spec =
         CheckpointSpec { marker: "done.*".into(), pattern: "step-*".into(), ..Default::default() };
@@ -477,6 +515,11 @@ fn the_placeholder_means_the_checkpoint_and_not_what_is_around_it() {
             "tensorboard/version_0/checkpoints/last.ckpt",
         ),
         ("ckpt.pt samples_100/x.npy done.txt", "ckpt.pt"),
+        ("epoch_2.pt best.pt final.pt model.pt", "epoch_2.pt"),
+        ("schema.pt ema.pt", "schema.pt"),
+        ("last.pt best.ckpt", "last.pt"),
+        ("step-5/model.pt best-step-4/model.pt", "step-5"),
+        ("best.pt", "best.pt"),
     ];
     for (names, newest) in folders {
         let mut gang = Gang::new();

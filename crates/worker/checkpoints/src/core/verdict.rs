@@ -225,14 +225,27 @@ impl<'a> Judge<'a> {
     }
 
     fn check_unknown(&self) -> Verdict {
-        // A program that saves twice without touching another file needs no other.
-        let mut written = self.data.iter().filter(|(_, version)| version.holder.is_some());
-        if let (Some((_, only)), None) = (written.next(), written.next())
-            && only.signs.is_rewritten
-        {
+        if self.saves_single_files() {
             return self.check_file();
         }
         self.check_distributed_parts()?;
         self.check_quiet()
+    }
+
+    /// A program that saves twice without touching another file needs no other. It may overwrite
+    /// its file, or number it. A best model is no part of a save.
+    fn saves_single_files(&self) -> bool {
+        let written = self.data.iter().filter(|(_, version)| version.holder.is_some());
+        let (best, others): (Vec<&(&str, &Version)>, Vec<_>) =
+            written.partition(|(path, _)| paths::has_word(path, &["best"]));
+        match (if others.is_empty() { best } else { others }).as_slice() {
+            [] => false,
+            [(_, only)] => only.signs.is_rewritten,
+            [(first, _), later @ ..] => {
+                let series = paths::series(first);
+                paths::counts_steps(first)
+                    && later.iter().all(|(path, _)| paths::series(path) == series)
+            }
+        }
     }
 }

@@ -27,10 +27,15 @@ pub fn open_regular(location: &Path) -> io::Result<File> {
 pub fn copy(source: &File, target: &mut File) -> io::Result<(Entry, bool)> {
     let before = source.metadata()?;
     let bytes = io::copy(&mut source.take(before.len()), target)?;
-    let after = source.metadata()?;
     let entry = entry_of(Kind::File { bytes }, &before);
-    let is_unchanged = entry == entry_of(Kind::File { bytes: after.len() }, &after);
+    let is_unchanged = entry == entry_of_file(source)?;
     Ok((entry, is_unchanged))
+}
+
+/// Returns the entry that a file has now.
+pub fn entry_of_file(file: &File) -> io::Result<Entry> {
+    let metadata = file.metadata()?;
+    Ok(entry_of(Kind::File { bytes: metadata.len() }, &metadata))
 }
 
 /// Reads a chunk of a file. `index` counts from 0. Beyond the end of the file, a chunk is empty.

@@ -174,7 +174,8 @@ impl CheckpointFolder {
             control: attempt.control,
             user: None,
         };
-        let manifest = download.manifest(&artifact_id.to_string())?;
+        let mut manifest = download.manifest(&artifact_id.to_string())?;
+        manifest.apply_pattern(&self.rules);
         let ranks = self.rules.writers();
         if manifest.ranks != ranks && !attempt.spec().resizable {
             return Err(refusal(format!(

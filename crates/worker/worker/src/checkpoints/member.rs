@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError};
 use raftgrid_checkpoints::core::coordinator::Coordinator;
-use raftgrid_checkpoints::core::messages::{Answer, End, Order, Plan, Program, Report};
+use raftgrid_checkpoints::core::messages::{Answer, End, Order, Plan, Program, Report, Upload};
 use raftgrid_checkpoints::files::open_files::open_for_writing;
 use raftgrid_checkpoints::files::reads::ReadWatch;
 use raftgrid_checkpoints::files::tracker::{Moment, Tracker};
@@ -167,11 +167,20 @@ impl<'a> Member<'a> {
                 return is_complete;
             }
             let is_late = may_give_up && boottime_ms() > give_up_ms;
-            if is_late || !self.attempt.control.pause_unless_killed(self.pause) {
+            if is_late
+                || self.is_stopped_after_failure()
+                || !self.attempt.control.pause_unless_killed(self.pause)
+            {
                 break;
             }
         }
         false
+    }
+
+    /// A task that was stopped gets time for an upload, but not for retries.
+    fn is_stopped_after_failure(&self) -> bool {
+        let upload = self.report.answer.as_ref().map(|answer| &answer.upload);
+        matches!(upload, Some(Upload::Failed(_))) && self.attempt.control.stopped()
     }
 
     /// Returns `None` while this member must stay.

@@ -1,5 +1,6 @@
 //! Carries out one order on a thread of its own: copies the files, and uploads the copies. The
-//! program may overwrite or delete its files during the upload.
+//! program may overwrite or delete its files during the upload. Without room for copies, it uploads
+//! the files themselves, and fails if they change.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -14,7 +15,7 @@ use raftgrid_checkpoints::core::listing::Entry;
 use raftgrid_checkpoints::core::manifest::{Chunk, Stored};
 use raftgrid_checkpoints::core::messages::{Upload, Wanted};
 use raftgrid_checkpoints::core::paths;
-use raftgrid_checkpoints::files::chunks::{copy, open_regular, read_chunk, sha256};
+use raftgrid_checkpoints::files::chunks::{copy, entry_of_file, open_regular, read_chunk, sha256};
 use raftgrid_checkpoints::files::scan::locate;
 use raftgrid_checkpoints::limits::CHUNK_BYTES;
 use raftgrid_proto::checkpoints::{CHUNK_KIND, chunk_name};
@@ -91,7 +92,8 @@ impl RunningUpload {
 struct FileCopy {
     path: String,
     entry: Entry,
-    file: TempPath,
+    /// `None` if there was no room for it.
+    file: Option<TempPath>,
 }
 
 impl Uploader {
@@ -124,7 +126,7 @@ impl Uploader {
             if Arc::strong_count(progress) == 1 {
                 return Err(io::Error::other("the upload was cancelled"));
             }
-            let bytes = read_chunk(&File::open(&copies[*number].file)?, *index)?;
+            let bytes = self.read(&copies[*number], *index)?;
             self.store.put(&bytes).map_err(io::Error::other)
         })?;
         let empty = |copy: FileCopy| (copy.path, Stored { entry: copy.entry, chunks: Vec::new() });
@@ -135,16 +137,36 @@ impl Uploader {
         Ok(files.into_iter().collect())
     }
 
+    fn read(&self, copy: &FileCopy, index: u64) -> io::Result<Vec<u8>> {
+        if let Some(file) = &copy.file {
+            return read_chunk(&File::open(file)?, index);
+        }
+        let source = self.open(&copy.path)?;
+        let bytes = read_chunk(&source, index)?;
+        if entry_of_file(&source)? != copy.entry {
+            return Err(io::Error::other(format!(
+                "{} has changed during its upload, and {} has no room for a copy",
+                paths::shown(&copy.path),
+                self.copies.display()
+            )));
+        }
+        Ok(bytes)
+    }
+
+    fn open(&self, path: &str) -> io::Result<File> {
+        act_as(self.user.as_ref(), || open_regular(&locate(&self.root, path)))
+    }
+
     fn copy_all(&self) -> io::Result<Vec<FileCopy>> {
         // A full disk would break the program's own next save.
         let bytes = self.wanted.iter().map(|wanted| wanted.bytes).fold(0, u64::saturating_add);
-        if !disk::fits(&self.copies, bytes) {
-            let folder = self.copies.display();
-            return Err(io::Error::other(format!("{folder} has no room for {bytes} bytes")));
-        }
+        let has_room = disk::fits(&self.copies, bytes);
         let mut copies = Vec::new();
         for wanted in &self.wanted {
-            match self.copy_one(wanted) {
+            // A log may grow during the upload.
+            let needs_copy = has_room || (!wanted.is_required && wanted.bytes < CHUNK_BYTES);
+            let copy = if needs_copy { self.copy_one(wanted) } else { self.in_place(wanted) };
+            match copy {
                 Ok(copy) => copies.push(copy),
                 Err(error) if !wanted.is_required && is_passing(&error) => {}
                 Err(error) => {
@@ -157,8 +179,7 @@ impl Uploader {
     }
 
     fn copy_one(&self, wanted: &Wanted) -> io::Result<FileCopy> {
-        let location = locate(&self.root, &wanted.path);
-        let source = act_as(self.user.as_ref(), || open_regular(&location))?;
+        let source = self.open(&wanted.path)?;
         let (mut target, file) = tempfile::NamedTempFile::new_in(&self.copies)?.into_parts();
         let (entry, is_unchanged) = copy(&source, &mut target)?;
         // The beginning of a log is still right when the log has grown.
@@ -166,7 +187,12 @@ impl Uploader {
         if !is_unchanged && !is_log {
             return Err(io::Error::new(io::ErrorKind::Interrupted, "it has changed"));
         }
-        Ok(FileCopy { path: wanted.path.clone(), entry, file })
+        Ok(FileCopy { path: wanted.path.clone(), entry, file: Some(file) })
+    }
+
+    fn in_place(&self, wanted: &Wanted) -> io::Result<FileCopy> {
+        let entry = entry_of_file(&self.open(&wanted.path)?)?;
+        Ok(FileCopy { path: wanted.path.clone(), entry, file: None })
     }
 }
 
