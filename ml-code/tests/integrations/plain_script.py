@@ -28,6 +28,7 @@ def script(ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, s
         run = raftgrid.Run(model, declared, every=every, scheduler=scheduler)
         data = run.shard_of(data)
         state = {} if forgets == "best" else run.state
+    syncs_at_end = traps.pop("syncs_at_end", False)
     history = state.setdefault("history", [])
     order = {"sampler": DistributedSampler(data)} if is_distributed else {"shuffle": True}
     loader = DataLoader(data, batch_size=4, **order | traps)
@@ -48,4 +49,6 @@ def script(ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, s
         note("evaluations.txt", history, loss.item())
         if history[-1] == min(history):
             save_whole(model, "best.pt")
+    if syncs_at_end:
+        run.sync()
     save_whole(model, "final.pt")

@@ -84,7 +84,7 @@ def trainings(shared_cluster, tmp_path):
 def test_a_loop_pauses_at_its_limit_gets_more_epochs_and_survives_a_kill(trainings, jobs):
     from plain_script import script
 
-    job = trainings.train("parts", "--shards", 2, "--rounds", 5)
+    job = trainings.train("parts", "--shards", 2, "--rounds", 5, syncs_at_end=True)
     assert (job["phase"], job["rounds_committed"]) == ("paused", 5), job["reason"]
     assert trainings.resume("parts", "--rounds", 99)["phase"] == "completed"
     job = trainings.resume("parts", "--", "plain", {"epochs": 4, "mark": trainings.mark})

@@ -355,6 +355,7 @@ def test_the_selftest_finds_forgotten_state(tmp_path, forgets, words):
     verdict = _loop_checks.compare_with_kills(tmp_path, launch, 2)
     assert verdict.is_equal == (not forgets)
     assert words in " ".join(verdict.lines)
+    assert verdict.lines[-1].endswith("--outputs best.pt --outputs final.pt")
 
 
 @pytest.mark.parametrize("seed", [1, 2])

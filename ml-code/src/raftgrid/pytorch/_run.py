@@ -109,6 +109,8 @@ class Run(Shard):
         self._pending_state: Optional[Parts] = None
         """From before the current batch. If the loop ends there, a new process would find it empty,
         and its variables undefined."""
+        self._end_of_loop: Optional[Dict[str, Any]] = None
+        """The place at which a loop has run to its end, until the next one begins."""
         self._loops_after_end = 0
         self._has_stepped = False
         """In the current batch."""
@@ -162,6 +164,8 @@ class Run(Shard):
         if self._target is None:
             self._has_unsynced_batches = True
             self._sync(Kind.EVALUATION)
+            if self._end_of_loop is not None:
+                self._keep_final(self._end_of_loop)
 
     def mean(self, value: Any) -> float:
         """Returns the mean of a number over all shards and ranks, for a common decision. All must
@@ -196,10 +200,14 @@ class Run(Shard):
                 if self._has_ended:
                     return
             self._begin_epoch(depth, (*loop, count), count)
-            self._keep_final(self._place(self._scopes[-1].path))
+            self._end_loop(self._place(self._scopes[-1].path))
         finally:
             values.end_iteration(before_loop)
             del self._scopes[depth:]
+
+    def _end_loop(self, place: Dict[str, Any]) -> None:
+        self._end_of_loop = place
+        self._keep_final(place)
 
     def _first_epoch(self, count: int) -> int:
         if self._target is None or self._rounds is None:
@@ -259,7 +267,7 @@ class Run(Shard):
         self._sync(Kind.EPOCH)
         if len(self._scopes) == 1 and self._own_resume is not None:
             self._own_resume.note_end_of_pass()
-            self._keep_final(self._place(loop, cursor))
+            self._end_loop(self._place(loop, cursor))
 
     def _skip_pass(self, loader: Any) -> None:
         if self._target is None or self._own_resume is None:
@@ -359,6 +367,7 @@ class Run(Shard):
             self._fingerprint = []  # data that are made inside of a loop may change
         if self._has_ended:
             self._count_empty_loop()
+        self._end_of_loop = None
         scope = self._scopes[-1]
         loop = (*scope.path, scope.loops)
         scope.loops += 1

@@ -338,8 +338,8 @@ class Shard:
             output = self._outputs[name]
             if output.root.is_dir() and output.has_changed():
                 self._warn_once(
-                    f"the job's output {name} has only the files of the main shard; for those of "
-                    f"shard {self.shard}, run: gridctl artifact ls {info.task_id}/outputs"
+                    f"the job's output {name} has only the files of the main shard; those of "
+                    f"shard {self.shard} are outputs of the task {info.task_id}"
                 )
 
     def _refuse(self, reason: str) -> NoReturn:

@@ -43,7 +43,16 @@ def compare_with_kills(root: Path, launch: Launch, shards: int) -> Verdict:
     if operation := calm.ledger.get(job_folder.NONDETERMINISTIC):
         hint = f"{operation} has no deterministic kernel"
     title = f"{len(kinds)} rounds of {shards} shards, with and without {killed.kills} kills"
-    return _verdict(title, calm.folders[0], killed.folders[0], findings, hint)
+    verdict = _verdict(title, calm.folders[0], killed.folders[0], findings, hint)
+    if flags := _output_flags(calm.folders[0]):
+        verdict.lines.append(f"A job keeps these files only if you name them: {flags}")
+    return verdict
+
+
+def _output_flags(folder: Path) -> str:
+    """The self-test keeps all files in a crash, but a job keeps only its outputs."""
+    tops = sorted({Path(name).parts[0] for name in _outputs.read(folder).tensors})
+    return " ".join(f"--outputs {top}" for top in tops[:_FILES_SHOWN])
 
 
 def compare_with_original(root: Path, launch: Launch, launch_original: Launch) -> Verdict:
