@@ -53,8 +53,9 @@ pub fn run(context: &Context, args: &Replay) -> Result<()> {
     let access = lookup::find(&context.global)?;
     let python = launch::python(args.python.as_deref())?;
     let hint = "--python FILE, with the packages of the job";
-    if !launch::missing_modules(&python, &["raftgrid"])?.is_empty() {
-        return Err(Failure::new(format!("{} has no package raftgrid", python.display()), hint));
+    if let Some(module) = launch::missing_modules(&python, &["raftgrid", "grpc", "numpy"])?.first()
+    {
+        return Err(Failure::new(format!("{} has no module {module}", python.display()), hint));
     }
     let mut command = Command::new(&python);
     // Other users can read the arguments of a process, but not its environment.

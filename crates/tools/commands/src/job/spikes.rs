@@ -126,6 +126,9 @@ pub fn run(context: &Context, args: &Spikes) -> Result<()> {
         ]);
     }
     context.output.show(&["round", "shard", "loss", "usual", "replay"], rows, &Value::Array(items));
+    if search.spikes.is_empty() {
+        context.output.note("no loss was above the usual one of its shard");
+    }
     Ok(())
 }
 

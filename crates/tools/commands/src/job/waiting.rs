@@ -241,6 +241,7 @@ fn round_text(answer: &GetJobResponse, round: &OpenRound, problem: &str) -> Stri
             "" if !missing.refusal.is_empty() => {
                 format!("another trainer, after a refusal {}", missing.refusal)
             }
+            "" if answer.get_job().pins_shards => "its trainer, which isn't ready".to_owned(),
             "" => "a trainer that is free".to_owned(),
             task_id => format!("{task_id} on node {}{status}", missing.get_node_id()),
         };

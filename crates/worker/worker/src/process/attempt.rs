@@ -52,7 +52,7 @@ pub(crate) fn run(shared: &Shared, lease: &LeaseId, task: &Task, control: &Contr
     };
     if task.get_attempt() > 1 {
         let why = match task.get_failure_reason() {
-            "" => "it was taken off its node".to_owned(),
+            "" => "the cluster stopped it, or its job was resumed".to_owned(),
             reason => one_line(reason),
         };
         let line = format!(
