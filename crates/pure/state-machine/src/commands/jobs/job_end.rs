@@ -307,7 +307,7 @@ fn pinned_trainer_ended(
         let reason = format!("{} failed: {}", task.task_id, task.failure_reason);
         return halt(machine, job_row.sequence, &reason);
     }
-    if job.rounds_committed == 0 {
+    if job.rounds_committed == 0 && !job.stopped {
         let reason = format!(
             "{} ended before its first sync; loop over run.batches, or call run.sync",
             task.task_id
