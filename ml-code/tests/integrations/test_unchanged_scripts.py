@@ -50,7 +50,7 @@ def test_the_bits_are_those_of_torchrun(machines, tmp_path, framework, checkpoin
     script = shutil.copy(SCRIPT, tmp_path / "code")
     gate = tmp_path / "gate"
     gate.touch()
-    flags = ["--name", "job", "--nnodes", 2, "--env", f"DTYPE={dtype}"]
+    flags = ["--name", "job", "--nnodes", 2, "--set", f"task.env.DTYPE={dtype}"]
     resume = ["--checkpoints", "out", "--resume-args", "{checkpoint}"]
     grid.run("torchrun", "--detach", *flags, *resume, script, framework, gate)
 
