@@ -22,6 +22,9 @@ FSDP = {"fsdp": True, "fsdp_config": {"auto_wrap_policy": "SIZE_BASED_WRAP", "mi
 SHARDED_FILES = {
     "fsdp": True,
     "fsdp_config": FSDP["fsdp_config"] | {"state_dict_type": "SHARDED_STATE_DICT"},
+    # The best model is then an early one. If it is the last, each rank of the Trainer tests for its
+    # folder while the others create it, and they may hang, also without raftgrid.
+    "greater_is_better": True,
 }
 LIGHTNING_FSDP = {"devices": 2, "mesh": (2, 1)}
 
