@@ -120,10 +120,12 @@ def counts_in_a_tensor_and_breaks_at_the_top(_):
 def has_other_names_for_its_state(_):
     run, model, update = begin()
     run.state["best"] = model.state_dict()
-    history = run.state["history"] = []
+    history = []
+    run.state["history"] = history
     for _ in run.epochs(3):
-        losses = run.state["losses"] = []
-        total = run.state["total"] = torch.zeros(())
+        losses = []
+        total = torch.zeros(())
+        run.state.update(losses=losses, total=total)
         for _ in run.batches(range(5)):
             losses.append(update())
             total += losses[-1]
