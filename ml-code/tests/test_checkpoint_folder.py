@@ -279,17 +279,19 @@ def test_links_and_the_times_of_folders_are_kept_also_in_an_input(job):
     assert listed.stdout == "1.ckpt\nlast.ckpt\n"
 
 
-def test_a_file_is_stored_without_room_for_its_copy(machines, job):
-    machines.kill(["a", "b"])
-    machines.start("a", size="70m")
+def test_a_file_is_stored_without_room_for_its_copy(tmp_path):
+    require_mounts()
+    machines = Machines(tmp_path, names=())
+    job = Puppets(machines.grid, tmp_path)
     try:
+        machines.start("small", size="70m")
         job.start(gang="1")
         job.run(0, "Path('data').write_bytes(bytes(60 << 20))")
         job.run(0, "os.mkdir('out'); Path('out/model.bin').write_bytes(bytes(6 << 20))")
         job.finish(ranks=[0])
         assert (job.fetch() / "model.bin").read_bytes() == bytes(6 << 20)
     finally:
-        machines.replace()
+        machines.stop()
 
 
 def test_an_absolute_folder_on_each_machine_is_restored(machines, job):
