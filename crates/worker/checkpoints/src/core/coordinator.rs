@@ -45,6 +45,7 @@ pub struct Coordinator {
     /// Since when a save has been waiting, without a new checkpoint in between.
     waiting_since_ms: Option<u64>,
     has_warned: bool,
+    is_folder_missing: bool,
 }
 
 impl Coordinator {
@@ -65,6 +66,7 @@ impl Coordinator {
             paused_until_ms: 0,
             waiting_since_ms: None,
             has_warned: false,
+            is_folder_missing: false,
         }
     }
 
@@ -180,7 +182,7 @@ impl Coordinator {
         if is_interrupted {
             return self.end(End::Interrupted(first_interrupted));
         }
-        if self.stored.newest.is_none() && listings.iter().all(|it| it.written.is_empty()) {
+        if self.note_whether_folder_is_missing(&listings) {
             let why = format!("the program hasn't created {} yet", self.given.root);
             return self.warn_if_late(now_ms, why).into_iter().collect();
         }
@@ -189,6 +191,18 @@ impl Coordinator {
             return Vec::new();
         };
         self.warn_if_late(now_ms, why).into_iter().collect()
+    }
+
+    /// A warning of the missing folder must not hide a later one of the first save.
+    fn note_whether_folder_is_missing(&mut self, listings: &[Listing]) -> bool {
+        let is_missing =
+            self.stored.newest.is_none() && listings.iter().all(|it| it.written.is_empty());
+        if self.is_folder_missing != is_missing {
+            self.waiting_since_ms = None;
+            self.has_warned = false;
+        }
+        self.is_folder_missing = is_missing;
+        is_missing
     }
 
     fn warn_if_late(&mut self, now_ms: u64, why: impl std::fmt::Display) -> Option<Action> {

@@ -404,6 +404,11 @@ fn a_folder_that_the_program_does_not_create_gives_a_warning() {
     gang.now_s += 121;
     gang.settle();
     assert!(gang.has_said("hasn't created"));
+    gang.write(0, "", "model.pt");
+    gang.settle();
+    gang.now_s += 121;
+    gang.settle();
+    assert!(gang.has_said("model.pt keeps changing"));
 }
 
 #[test]
