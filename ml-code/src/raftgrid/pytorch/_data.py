@@ -54,7 +54,7 @@ class Rows(Dataset):
         return self._read(len(self))
 
     def __len__(self) -> int:
-        return len(self._rows(True))
+        return len(self._rows(are_consecutive=True))
 
     def __getitem__(self, index: Any) -> Any:
         if isinstance(index, slice):

@@ -156,9 +156,9 @@ class Shard:
 
     def _average(self, kind: Kind, epoch: Sequence[int] = ()) -> List[Message]:
         """Replaces the model by the job's next one. Returns what `_exchange` does."""
-        is_first = self._rounds is not None and self._rounds.round == 0
+        is_first_round = self._rounds is not None and self._rounds.round == 0
         # At other syncs, the shards may be in different passes.
-        stream = self._stream if is_first or kind is Kind.EPOCH else None
+        stream = self._stream if is_first_round or kind is Kind.EPOCH else None
         first_row = stream.first_row() if stream else None
         messages = self._exchange(Message(kind, self._updates, epoch=epoch, first_row=first_row))
         self._updates = 0

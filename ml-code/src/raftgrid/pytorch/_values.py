@@ -11,11 +11,12 @@ Bindings = Dict[Any, Any]
 
 
 class Values:
-    """After `losses = run.state["losses"] = []`, a restore must fill that very list. But it must
-    not write into `model.state_dict()`, if an epoch has replaced that by a copy.
+    """A script may keep another name for a value, as in `losses = run.state["losses"] = []`. A
+    restore must then fill that list, and not replace it. But a value may also be a view of the
+    model, which a restore must not overwrite.
 
-    So it fills only its own objects, and those that a new process makes again on its way to the
-    stored place, if they were still in use there.
+    So a restore fills two kinds of objects: those of an earlier restore, and those that the script
+    makes before a loop and never replaces. A new process runs that code again.
     """
 
     def __init__(self) -> None:
