@@ -36,14 +36,8 @@ HELD_OUT_ROWS_MAX = 384
 TEXT_ROWS_MIN = 16
 WARMUP_FRACTION = 0.1
 SINGLE = "single"
-JOBS = {
-    "float32": (0, False),
-    "i4": (4, False),
-    "i4-feedback": (4, True),
-    "i8": (8, False),
-    "i8-feedback": (8, True),
-}
-"""The bits in both directions, and whether the shards use error feedback."""
+JOBS = {"float32": 32, "i4": 4, "i8": 8}
+"""The bits in both directions."""
 SHARED = ("shared-factors", "shared-moments")
 """Experiments in float32, in which all shards begin a round with the same state of AdamW. The first
 shares only the row and column means of the second moment, and begins the first moment at zero. The
@@ -170,9 +164,8 @@ def share_states(optimizers, variant):
 
 
 def train_job(args, model, rows, seed, variant, outer):
-    bits, error_feedback = JOBS.get(variant, JOBS["float32"])
     job = raftgrid.init(rounds=args.rounds, num_shards=args.shards, seed=seed)
-    job.init_model(model, outer, update_bits=bits)
+    job.init_model(model, outer, bits=JOBS.get(variant, 32))
     # This process computes all shards, so their optimizers need not go through `step.state`.
     optimizers = [inner_optimizer(model) for _ in range(args.shards)]
     for step in job.rounds():
@@ -183,9 +176,7 @@ def train_job(args, model, rows, seed, variant, outer):
             train_step(
                 args, model, optimizers[step.shard], number, rows[step.rows(len(rows), args.batch)]
             )
-        step.push_delta(
-            None, model, encoding=f"i{bits}" if bits else None, error_feedback=error_feedback
-        )
+        step.push_delta(None, model)
     job.load_final(model)
 
 
@@ -223,7 +214,7 @@ def options():
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter
     )
-    variants = ["float32", "i4", "i4-feedback", SINGLE]
+    variants = ["float32", "i4", SINGLE]
     outer = raftgrid.DiLoCo()
     parser.add_argument("--bin", help="ignored")
     parser.add_argument(

@@ -8,7 +8,7 @@ Alone, and on a cluster::
 A small network learns to which of two spirals a point belongs. In each round, a shard does
 `--steps` steps with its own points, and sends the change of the model. LocalSGD takes the mean of
 the changes, and DiLoCo adds momentum. With 50 steps, this needs a fiftieth of the traffic of a
-gradient per step. `--encoding i8` divides it by four again.
+gradient per step. `--bits 8` divides it by four again.
 """
 
 import argparse
@@ -81,7 +81,7 @@ def main() -> None:
     parser.add_argument("--outer", choices=["diloco", "mean"], default="diloco")
     parser.add_argument("--steps", type=int, default=50, help="local steps in each round")
     parser.add_argument("--learning-rate", type=float, default=0.3, help="of the local steps")
-    parser.add_argument("--encoding", choices=["f16", "bf16", "i8", "i4"], default=None)
+    parser.add_argument("--bits", type=int, choices=[32, 16, 8, 4], default=32)
     parser.add_argument("--rounds", type=int, default=20, help="without a cluster only")
     parser.add_argument("--shards", type=int, default=4, help="without a cluster only")
     args = parser.parse_args()
@@ -91,6 +91,7 @@ def main() -> None:
     job.init_model(
         params,
         raftgrid.DiLoCo(lr=0.7, momentum=0.5) if args.outer == "diloco" else raftgrid.FedAvg(),
+        bits=args.bits,
     )
     for step in job.rounds():
         step.load(params)
@@ -98,7 +99,7 @@ def main() -> None:
         after, loss = local_steps(
             params, points[own], arms[own], args.steps, args.learning_rate, step.seed
         )
-        step.push_delta(params, after, metrics={"loss": loss}, encoding=args.encoding)
+        step.push_delta(params, after, metrics={"loss": loss})
     job.load_final(params)
     points, arms = spirals(np.random.default_rng([job.seed, 2]), TEST_ROWS)
     accuracy = float(((forward(params, points)[1] > 0.5) == arms).mean())

@@ -38,4 +38,5 @@ def rule_of(chunk):
     combine = (
         Combine(c.strategy, c.trim_fraction, c.clip_norm) if chunk.HasField("combine") else None
     )
-    return RoundRule(optimizer_of(chunk.optimizer), schedule, combine, chunk.optimizer.update_bits)
+    bits = chunk.optimizer.update_bits or 32
+    return RoundRule(optimizer_of(chunk.optimizer), schedule, combine, bits)

@@ -96,8 +96,8 @@ def test_federated_averaging_learns_from_uneven_shards(strategy):
 @pytest.mark.campaign
 def test_more_local_steps_learn_the_spirals_better(outer):
     models = set()
-    for encoding in ((), ("--encoding", "bf16"), ("--encoding", "i8")):
-        _, result, model = run("local_sgd.py", "--outer", outer, *encoding)
+    for bits in ("32", "16", "8"):
+        _, result, model = run("local_sgd.py", "--outer", outer, "--bits", bits)
         assert result["test_accuracy"] > 0.97
         models.add(model)
     assert len(models) == 3

@@ -9,13 +9,9 @@ import raftgrid
 args = argument_parser().parse_args()
 model, optimizer, rows = load(args)
 outer = raftgrid.DiLoCo(lr=OUTER_LR, momentum=OUTER_MOMENTUM)
-is_quantized = args.bits == 4
 job = raftgrid.init()
 # No hub has a random base, so the cluster stores it.
-job.init_model(
-    model, outer, update_bits=4 if is_quantized else 0, store_frozen=args.model == RANDOM_3B
-)
-options = {"encoding": "i4", "error_feedback": True} if is_quantized else {}
+job.init_model(model, outer, bits=args.bits, store_frozen=args.model == RANDOM_3B)
 for step in job.rounds():
     step.load(model)
     if step.round and not step.is_continued:
@@ -24,4 +20,4 @@ for step in job.rounds():
     note_load(args, job, step)
     update(model, optimizer, batch)
     note(args, "push", step.round, step.shard)
-    step.push_delta(None, model, state=optimizer.state_dict(), **options)
+    step.push_delta(None, model, state=optimizer.state_dict())

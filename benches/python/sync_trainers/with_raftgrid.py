@@ -6,7 +6,6 @@ from synthetic import Trainer
 import raftgrid
 
 args = argument_parser().parse_args()
-update_bits, encoding = (0, None) if args.bits == 32 else (args.bits, f"i{args.bits}")
 job = raftgrid.init()
 trainer = Trainer(args)
 
@@ -17,11 +16,11 @@ def run(step):
     state = step.state or trainer.first_state()
     trainer.local_steps(step.round, step.shard, state)
     note(args, "push", step.round, step.shard)
-    step.push_delta(None, trainer.params, encoding=encoding, state=state)
+    step.push_delta(None, trainer.params, state=state)
 
 
 job.init_model(
-    trainer.params, raftgrid.DiLoCo(lr=OUTER_LR, momentum=OUTER_MOMENTUM), update_bits=update_bits
+    trainer.params, raftgrid.DiLoCo(lr=OUTER_LR, momentum=OUTER_MOMENTUM), bits=args.bits
 )
 for step in job.rounds():
     run(step)

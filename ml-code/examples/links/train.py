@@ -18,12 +18,8 @@ TENSOR_ROWS = 2048
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("--parameters", type=int, default=1_000_000)
 parser.add_argument("--compute", type=float, default=0.0, help="seconds of each step")
-parser.add_argument(
-    "--update-bits", type=int, choices=[0, 4, 8], default=4, help="also of gradients; 0 is float32"
-)
-parser.add_argument(
-    "--stateless", action="store_true", help="no inner state, and no error feedback"
-)
+parser.add_argument("--bits", type=int, choices=[32, 16, 8, 4], default=4)
+parser.add_argument("--stateless", action="store_true", help="no inner state")
 parser.add_argument(
     "--events", help="file to which the start and the end of each step are appended"
 )
@@ -51,7 +47,7 @@ def note(event, step):
 
 
 params = gaussian(job.seed, 0.02)
-job.init_model(params, raftgrid.DiLoCo(), update_bits=args.update_bits)
+job.init_model(params, raftgrid.DiLoCo(), bits=args.bits)
 for step in job.rounds():
     step.load(params)
     state = step.state or {"first": {}, "second": {}}
@@ -66,11 +62,7 @@ for step in job.rounds():
             state["second"][name] = 0.99 * state["second"].get(name, 0.0) + 0.01 * change * change
     time.sleep(max(0.0, end_s - time.monotonic()))
     note("end", step)
-    encoding = f"i{args.update_bits}" if args.update_bits else None
-    if args.stateless:
-        step.push_delta(None, params, encoding=encoding)
-    else:
-        step.push_delta(None, params, encoding=encoding, error_feedback=bool(encoding), state=state)
+    step.push_delta(None, params, state=None if args.stateless else state)
 if job.is_local:
     job.load_final(params)
     print("model", job.model_sha256)

@@ -181,7 +181,7 @@ class Job:
         *,
         schedule: Optional[Schedule] = None,
         combine: Optional[Combination] = None,
-        update_bits: int = 0,
+        bits: int = 32,
         trained_later: Any = (),
         store_frozen: Optional[bool] = None,
     ) -> PushResult:
@@ -199,8 +199,8 @@ class Job:
             schedule: changes the learning rate over the rounds. The default is a constant one.
             combine: combines the gradients of a round into one. The default is that of the job,
                 usually `Mean()`.
-            update_bits: 4 or 8, for slow links. The combined gradient of each round is quantized to
-                this many bits per value, before the optimizer takes it. 0: it stays in float32.
+            bits: 32, 16, 8 or 4 for each float32 value of a gradient. Fewer bits suit slow links.
+                With 8 and 4, the update of each round is quantized too.
             trained_later: layers, parameters and buffers of the module that are frozen now, but
                 that the script unfreezes or changes later. They are in the model.
             store_frozen: whether the cluster stores the frozen tensors once, for `raftgrid.export`.
@@ -213,13 +213,13 @@ class Job:
         Raises:
             TensorFileError: a parameter is no array, or has another dtype.
             TypeError: the optimizer isn't one of `raftgrid.optimizer`.
-            ValueError: FedAvg has a schedule, `update_bits` isn't 0, 4 or 8, or `trained_later`
+            ValueError: FedAvg has a schedule, `bits` isn't 32, 16, 8 or 4, or `trained_later`
                 isn't a part of the module.
             LeaseLost: the task has ended, or belongs to another attempt.
             RaftgridError: the model is empty or not finite, or the job has other frozen tensors.
         """
         rule = RoundRule(
-            optimizer or SGD(), schedule, None if combine is None else combine.rule(), update_bits
+            optimizer or SGD(), schedule, None if combine is None else combine.rule(), bits
         )
         result = self._trainer.init_model(params, rule, trained_later, store_frozen)
         if result.outcome is Outcome.MISMATCH:

@@ -9,7 +9,7 @@ import numpy as np
 
 from ._tensors import gradient_encoding, nested_values, pytree, tensor_file, torch_module
 from ._tensors.tensor_file import Params
-from ._trainer.assignment import Assignment, PushOptions
+from ._trainer.assignment import Assignment
 from ._trainer.backend import PushResult
 from ._trainer.replay_viewer import VIEWER
 from .errors import TensorFileError
@@ -97,7 +97,7 @@ class Step:
         keeps that one.
         """
         if not self._has_state:
-            file = self._island.own_state(self._assignment.before.state.script)
+            file = self._island.own_state(self._assignment.before.state)
             self._state = nested_values.unpack(bytes(file))[0] if file else None
             self._has_state = True
         return self._state
@@ -159,8 +159,6 @@ class Step:
         weight: float = 1.0,
         metrics: Optional[Mapping[str, float]] = None,
         *,
-        encoding: Optional[str] = None,
-        error_feedback: bool = False,
         state: Any = None,
     ) -> PushResult:
         """Sends the gradient of this step. Returns when it is durable, or when it is certain that
@@ -179,10 +177,6 @@ class Step:
                 the same as `skip`, and `grads` is not used.
             metrics: numbers, whose weighted mean is shown for each round. Numbers that aren't
                 finite are ignored. Above 256 numbers or 16 KiB of JSON, the last ones are left out.
-            encoding: "f16" and "bf16" round each float32 to 16 bits, "i8" to 8 and "i4" to 4.
-            error_feedback: the shard keeps the rounding errors, 4 bytes per value, and adds them to
-                its next gradient. Source: Karimireddy et al., "Error Feedback Fixes SignSGD and
-                other Gradient Compression Schemes", 2019, arXiv:1901.09847.
             state: nested dicts, lists and tuples of arrays, numbers and strings. The next step of
                 this shard gets it as `step.state`. The push copies it, but doesn't wait for the
                 upload of more than 1 MiB: see `is_replay`.
@@ -190,16 +184,14 @@ class Step:
         Raises:
             TensorFileError: an array or the state can't be sent.
             TypeError: a metric isn't a number.
-            ValueError: the weight is negative or not finite, the encoding is unknown, or
-                `error_feedback` has no encoding.
+            ValueError: the weight is negative or not finite.
             LeaseLost: the task has ended, or belongs to another attempt.
             RaftgridError: the step is rejected a second time, a private job gets a state, a frozen
                 tensor was changed or unfrozen, or the script uses Opacus on a cluster and the job
                 isn't private.
         """
-        options = PushOptions(encoding, error_feedback, state)
         if not self._assignment.has_data(weight):
-            return self._assignment.push({}, 0.0, metrics, options)
+            return self._assignment.push({}, 0.0, metrics, state)
         self._trainer.check_gradient_is_expected(self._info)
         frozen = self._trainer.check_frozen(self._info, grads)
         if pytree.is_module(grads):
@@ -218,7 +210,7 @@ class Step:
                 name for name in contribution if name.endswith(gradient_encoding.CHANGE_SUFFIX)
             }
             self._island.check_equal("gradients", _without(contribution, changes | _sharded(grads)))
-        return self._assignment.push(contribution, weight, metrics, options)
+        return self._assignment.push(contribution, weight, metrics, state)
 
     def push_delta(
         self,
@@ -227,8 +219,6 @@ class Step:
         weight: float = 1.0,
         metrics: Optional[Mapping[str, float]] = None,
         *,
-        encoding: Optional[str] = None,
-        error_feedback: bool = False,
         state: Any = None,
     ) -> PushResult:
         """Sends the change of the parameters by local steps, for FedAvg, FedAvgM, FedAdam, DiLoCo
@@ -245,9 +235,8 @@ class Step:
         Raises:
             TensorFileError: names, shapes or dtypes of `before` and `after` differ.
         """
-        options = PushOptions(encoding, error_feedback, state)
         if not self._assignment.has_data(weight):
-            return self._assignment.push({}, 0.0, metrics, options)
+            return self._assignment.push({}, 0.0, metrics, state)
         model = self._assignment.model()
         frozen = self._trainer.check_frozen(self._info, after)
         given = {} if before is None else _values_of(before, model, frozen)
@@ -268,7 +257,7 @@ class Step:
         if self._island.size > 1:
             self._island.check_equal("values", _without(end, untrained | _sharded(after)))
         if self._island.rank > 0:
-            return self._assignment.push({}, weight, metrics, options)
+            return self._assignment.push({}, weight, metrics, state)
         delta: Dict[str, Any] = {}
         for name, array in start.items():
             if name in untrained:
@@ -277,7 +266,7 @@ class Step:
                 )
             else:
                 delta[name] = tensor_file.Delta(array, end[name])
-        return self._assignment.push(delta, weight, metrics, options)
+        return self._assignment.push(delta, weight, metrics, state)
 
     def skip(self, metrics: Optional[Mapping[str, float]] = None) -> PushResult:
         """Ends this step without a gradient, because the shard has no data in this round.

@@ -58,8 +58,6 @@ def test_a_file_equals_a_loop_over_elements(monkeypatch, encoding, limit, shape,
         )
     assert (raw["w/scale"][0], raw["w/scale"][1].tolist()) == ("F32", scales.tolist())
     assert gradient_encoding.decode({"w": array}, data)["w"].tobytes() == values.tobytes()
-    file, errors = gradient_encoding.encode_with_feedback({"w": array}, encoding, {})
-    assert bytes(file) == data and errors["w"].tobytes() == (array - values).tobytes()
 
 
 def test_ties_go_to_the_even_integer():
@@ -81,8 +79,7 @@ def test_a_reader_accepts_minus_eight_and_ignores_the_unused_nibble(name):
 @pytest.mark.parametrize("encoding", ENCODINGS)
 def test_changes_and_float64_keep_their_dtype(encoding):
     params = {"b/change": np.array([1.0, 1e-3], F32), "wide": np.array([1.0, 1e-3])}
-    file, errors = gradient_encoding.encode_with_feedback(params, encoding, {})
-    assert bytes(file) == gradient_encoding.encode(params, encoding) and not errors
+    file = gradient_encoding.encode_to_file(params, encoding)
     assert bytes(file) == file_of({"wide": ("F64", [1.0, 1e-3]), "b/change": ("F32", [1.0, 1e-3])})
 
 
@@ -119,12 +116,12 @@ def test_values_without_a_valid_scale_are_refused(encoding, value, why):
         gradient_encoding.encode({"w": np.array([1.0, value], F32)}, encoding)
 
 
-def test_error_feedback_needs_little_more_memory_than_its_results():
+def test_quantizing_needs_little_more_memory_than_its_results():
     params = {"w": np.ones(4_000_001, F32)}
     tracemalloc.start()
     try:
-        gradient_encoding.encode_with_feedback(params, "I4", params)
+        gradient_encoding.with_bits(params, 4)
         _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert peak_bytes < 1.3 * params["w"].nbytes
+    assert peak_bytes < 0.3 * params["w"].nbytes

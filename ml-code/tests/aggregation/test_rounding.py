@@ -1,4 +1,4 @@
-"""Updates that are quantized to `update_bits`. The crate `aggregation` uses the same golden file.
+"""Updates that are quantized to `bits`. The crate `aggregation` uses the same golden file.
 Run this file to write it again."""
 
 import hashlib
@@ -80,7 +80,7 @@ def digest(rule, model, rounds):
 
 def golden():
     rules = {
-        f"{name} {bits}": RoundRule(each, update_bits=bits)
+        f"{name} {bits}": RoundRule(each, bits=bits)
         for name, each in OPTIMIZERS.items()
         for bits in (4, 8)
     }
@@ -111,7 +111,7 @@ def test_the_optimizer_takes_the_quantized_mean(optimizer, bits):
     model = tensor_file.to_bytes(tensors(0, 1.0))
     gradients = [(1.0, tensors(1, 0.01)), (2.0, tensors(2, 0.01))]
     contributions = [(weight, tensor_file.to_bytes(gradient)) for weight, gradient in gradients]
-    found = RoundRule(optimizer, update_bits=bits).next_model(model, None, contributions, 0)
+    found = RoundRule(optimizer, bits=bits).next_model(model, None, contributions, 0)
     update = gradient_encoding.encode(weighted_mean(gradients), f"I{bits}")
     assert found == RoundRule(optimizer).next_model(model, None, [(1.0, update)], 0)
     assert found != RoundRule(optimizer).next_model(model, None, contributions, 0)
@@ -121,9 +121,9 @@ def test_only_float64_and_changes_of_all_shards_are_not_quantized():
     model, contributions = edges()
     exact, rounded = (
         tensor_file.from_bytes(
-            RoundRule(SGD(1.0), update_bits=bits).next_model(model, None, contributions, 0)[0]
+            RoundRule(SGD(1.0), bits=bits).next_model(model, None, contributions, 0)[0]
         )
-        for bits in (0, 4)
+        for bits in (32, 4)
     )
     for name, is_exact in [("buffer", True), ("wide", True), ("mixed", False)]:
         assert np.array_equal(exact[name], rounded[name]) == is_exact, name
@@ -135,7 +135,7 @@ def test_an_update_without_a_valid_scale_fails_the_round(weight, why):
     with pytest.raises(
         raftgrid.RaftgridError, match=f"failed to aggregate: the next model: tensor `w` .*{why}"
     ):
-        RoundRule(update_bits=4).next_model(file, None, [(weight, file)], 0)
+        RoundRule(bits=4).next_model(file, None, [(weight, file)], 0)
 
 
 def test_training_converges_as_without_rounding():
@@ -145,9 +145,7 @@ def test_training_converges_as_without_rounding():
 
     def final_loss(bits):
         job = raftgrid.init(rounds=60, num_shards=2)
-        job.init_model(
-            {"w": np.zeros(50, np.float32)}, raftgrid.DiLoCo(momentum=0.5), update_bits=bits
-        )
+        job.init_model({"w": np.zeros(50, np.float32)}, raftgrid.DiLoCo(momentum=0.5), bits=bits)
         for step in job.rounds():
             w = step.load()["w"]
             rows = slice(step.shard, None, 2)
@@ -156,14 +154,14 @@ def test_training_converges_as_without_rounding():
             step.push_delta(None, {"w": w})
         return np.mean((x @ job.load_final()["w"] - y) ** 2)
 
-    assert final_loss(4) == pytest.approx(final_loss(0), rel=0.01)
+    assert final_loss(4) == pytest.approx(final_loss(32), rel=0.01)
     assert final_loss(4) < 0.02
 
 
-@pytest.mark.parametrize("bits", [-1, 3, 6, 9, 4.5, "8", None])
+@pytest.mark.parametrize("bits", [-1, 0, 3, 6, 9, 4.5, "8", None])
 def test_other_numbers_of_bits_are_refused(bits):
-    with pytest.raises(ValueError, match="update_bits"):
-        RoundRule(update_bits=bits)
+    with pytest.raises(ValueError, match="bits"):
+        RoundRule(bits=bits)
 
 
 if __name__ == "__main__":

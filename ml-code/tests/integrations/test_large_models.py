@@ -1,5 +1,4 @@
-"""Slices, large states and error feedback give the bits of a run without a cluster, also after
-kills."""
+"""Slices and large states give the bits of a run without a cluster, also after kills."""
 
 import re
 import subprocess
@@ -32,7 +31,7 @@ def die_once(name):
         os.kill(os.getpid(), signal.SIGKILL)
 
 job = raftgrid.init(rounds={ROUNDS}, num_shards={SHARDS})
-job.init_model({{"w": np.zeros((600, 512), np.float32)}}, raftgrid.DiLoCo(), update_bits=8)
+job.init_model({{"w": np.zeros((600, 512), np.float32)}}, raftgrid.DiLoCo(), bits=8)
 for step in job.rounds():
     weights = step.load()["w"]
     momentum = np.zeros_like(weights) if step.state is None else step.state
@@ -46,9 +45,7 @@ for step in job.rounds():
         (marks / "node").write_text(job.node_id)
         while not (marks / "go on").exists():
             time.sleep(0.05)
-    result = step.push_delta(
-        None, {{"w": weights - momentum / 8}}, encoding="i4", error_feedback=True, state=momentum
-    )
+    result = step.push_delta(None, {{"w": weights - momentum / 8}}, state=momentum)
     once(f"replay {{result.outcome.value}}" if step.is_replay else result.outcome.value)
     if (step.round, step.shard) == (8, 2):
         die_once("after its push")

@@ -1,4 +1,4 @@
-"""Jobs with `update_bits` on a real cluster: few bytes, and the same bits after faults."""
+"""Jobs with `bits=4` on a real cluster: few bytes, and the same bits after faults."""
 
 import json
 import os
@@ -30,7 +30,7 @@ JOB = (
     "--verify",
     0,
 )
-SCRIPT = ("--parameters", str(PARAMETERS), "--update-bits", "4", "--stateless")
+SCRIPT = ("--parameters", str(PARAMETERS), "--bits", "4", "--stateless")
 HANG_S = 600
 """Ends a test that hangs."""
 LOSS_S = 8

@@ -187,7 +187,7 @@ def test_the_model_has_the_weighted_mean_of_the_buffers(torch):
     module = network(torch)
     weights = [6, 18]
     job = raftgrid.init(rounds=3, num_shards=2)
-    job.init_model(module, raftgrid.Adam(0.01), combine=raftgrid.Clipped(1e-3))
+    job.init_model(module, raftgrid.Adam(0.01), combine=raftgrid.Clipped(1e-3), bits=8)
     expected = plain(module)
     means = []
     own = {}
@@ -199,7 +199,7 @@ def test_the_model_has_the_weighted_mean_of_the_buffers(torch):
             np.testing.assert_allclose(found[name], expected[name], rtol=1e-6)
         module(rows(torch, step)).square().mean().backward()
         own[step.shard] = plain(module)
-        assert step.push(module, weight=weights[step.shard], encoding="i8").ok
+        assert step.push(module, weight=weights[step.shard]).ok
         if step.shard == 1:
             expected = {
                 name: np.average([own[0][name], own[1][name]], axis=0, weights=weights)

@@ -147,16 +147,16 @@ def test_a_rejected_gradient_ends_the_run():
         next(steps)
 
 
-@pytest.mark.parametrize("encoding", [None, "i4"])
-def test_a_step_that_is_not_finite_uses_its_rows_and_changes_nothing_else(encoding):
+@pytest.mark.parametrize("bits", [32, 4])
+def test_a_step_that_is_not_finite_uses_its_rows_and_changes_nothing_else(bits):
     job = raftgrid.init(rounds=3, num_shards=2)
     seen = []
-    job.init_model({"w": np.zeros(1, np.float32)}, raftgrid.SGD(1.0))
+    job.init_model({"w": np.zeros(1, np.float32)}, raftgrid.SGD(1.0), bits=bits)
     for step in job.rounds():
         step.load()
         is_bad = step.round == 1 or (step.round, step.shard) == (0, 1)
         seen.append((step.shard, step.state, int(step.rows(6, 1)[0])))
-        step.push({"w": np.float32([np.nan if is_bad else 7])}, encoding=encoding, state=step.round)
+        step.push({"w": np.float32([np.nan if is_bad else 7])}, state=step.round)
     assert job.load_final()["w"] == -14
     assert [state for _, state, _ in seen] == [None, None, 0, None, 0, None]
     assert sorted(row for *_, row in seen) == list(range(6))

@@ -32,7 +32,7 @@ RULES = [
         optimizer=raftgrid.SGD(0.1, 0.9, True),
         combine=raftgrid.Clipped(0.5, then=raftgrid.TrimmedMean(0.34)),
     ),
-    dict(optimizer=raftgrid.DiLoCo(0.5), update_bits=4),
+    dict(optimizer=raftgrid.DiLoCo(0.5), bits=4),
     dict(schedule=raftgrid.schedule.Constant(3)),
 ]
 
@@ -102,7 +102,7 @@ def test_a_job_gives_the_golden_models_of_each_optimizer(case):
         if not c["name"].startswith(("changes", "settings"))
     ],
 )
-def test_a_job_gives_the_golden_models_with_encoding_schedule_and_combination(case):
+def test_a_job_gives_the_golden_models_with_schedule_and_combination(case):
     rounds = case["rounds"]
     job = raftgrid.init(
         rounds=int(rounds[-1]["round"]) + 1, num_shards=len(rounds[0]["contributions"])
@@ -112,14 +112,11 @@ def test_a_job_gives_the_golden_models_with_encoding_schedule_and_combination(ca
     job.init_model(model, optimizer_of(case["optimizer"]), **rule)
     # The golden rounds start later.
     job._backend._models[:0] = [b""] * int(rounds[0]["round"])
-    encoding = case["name"].split(",")[0]
     for step in job.rounds():
         golden = next(line for line in rounds if int(line["round"]) == step.round)
         contribution = golden["contributions"][step.shard]
         grads = gradient_encoding.decode(model, bytes.fromhex(contribution["file"]))
-        # Encoding again can change the scales of i8 and i4. It has no effect on f16 and bf16.
-        again = encoding if encoding in ("f16", "bf16") else None
-        assert step.push(grads, weight=from_bits(contribution["weight"]), encoding=again).ok
+        assert step.push(grads, weight=from_bits(contribution["weight"])).ok
     assert tensor_file.to_bytes(job.load_final()).hex() == rounds[-1]["model_next"]
 
 
@@ -128,7 +125,7 @@ def params():
     return {"w": rng.standard_normal((5, 2)).astype(np.float32), "b": np.zeros(2, np.float64)}
 
 
-def train(job, rule, encoding=None, state=False):
+def train(job, rule, state=False):
     model = params()
     assert job.init_model(model, **rule).ok
     for step in job.rounds():
@@ -142,8 +139,7 @@ def train(job, rule, encoding=None, state=False):
         assert before == ({"seen": [step.round - 1, step.shard]} if state and step.round else None)
         extra = dict(state={"seen": [step.round, step.shard]}) if state else {}
         assert (
-            step.push_delta(model, own, weight=3 + step.shard, encoding=encoding, **extra).outcome
-            is Outcome.ACCEPTED
+            step.push_delta(model, own, weight=3 + step.shard, **extra).outcome is Outcome.ACCEPTED
         )
     job.load_final(model)
     return job.model_sha256
@@ -187,38 +183,32 @@ def test_each_part_of_a_rule_changes_the_model(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    "encoding, kinds",
+    "bits, kinds",
     [
-        ("f16", {"F16", "F64"}),
-        ("bf16", {"BF16", "F64"}),
-        ("i8", {"I8", "F32", "F64"}),
-        ("i4", {"U8", "F32", "F64"}),
+        (16, {"BF16", "F64"}),
+        (8, {"I8", "F32", "F64"}),
+        (4, {"U8", "F32", "F64"}),
     ],
 )
-def test_a_cluster_makes_the_same_model_from_encoded_gradients(
-    workerd, monkeypatch, encoding, kinds
-):
+def test_a_cluster_makes_the_same_model_from_encoded_gradients(workerd, monkeypatch, bits, kinds):
     seen = []
     accept = workerd._accept
     monkeypatch.setattr(
         workerd, "_accept", lambda first, data: (seen.append(data), accept(first, data))[1]
     )
-    assert train(raftgrid.init(), {}, encoding) == local(monkeypatch, {}, encoding)
+    assert train(raftgrid.init(), {"bits": bits}) == local(monkeypatch, {"bits": bits})
     header = json.loads(seen[0][8 : 8 + int.from_bytes(seen[0][:8], "little")])
     assert {entry["dtype"] for entry in header.values()} == kinds
-    assert len({local(monkeypatch, {}, other) for other in (None, "f16", "bf16", "i8", "i4")}) == 5
+    assert len({local(monkeypatch, {"bits": other}) for other in (32, 16, 8, 4)}) == 4
 
 
-@pytest.mark.parametrize("encoding", [None, "f16", "bf16", "i8", "i4"])
-def test_the_order_of_the_names_does_not_change_a_gradient(encoding):
+@pytest.mark.parametrize("bits", [32, 16, 8, 4])
+def test_the_order_of_the_names_does_not_change_a_gradient(bits):
     job = raftgrid.init(rounds=1)
-    job.init_model(params())
+    job.init_model(params(), bits=bits)
     step = next(job.rounds())
-    assert step.push(params(), encoding=encoding).outcome is Outcome.ACCEPTED
-    assert (
-        step.push(dict(reversed(list(params().items()))), encoding=encoding).outcome
-        is Outcome.DUPLICATE
-    )
+    assert step.push(params()).outcome is Outcome.ACCEPTED
+    assert step.push(dict(reversed(list(params().items())))).outcome is Outcome.DUPLICATE
 
 
 def test_clipped_gradients_are_combined_with_the_inner_rule():
@@ -229,14 +219,12 @@ def test_clipped_gradients_are_combined_with_the_inner_rule():
     assert raftgrid.Clipped(2, then=raftgrid.Median()).rule() == Combine("median", 0.0, 2.0)
 
 
-def test_invalid_encodings_and_deltas_are_refused():
+def test_invalid_values_and_deltas_are_refused():
     job = raftgrid.init(rounds=1)
-    job.init_model(params())
+    job.init_model(params(), bits=16)
     step = next(job.rounds())
-    with pytest.raises(ValueError, match="encoding is 'f8': use f16, bf16, i8, i4 or None"):
-        step.push(params(), encoding="f8")
-    with pytest.raises(raftgrid.TensorFileError, match="tensor `w` does not fit float16"):
-        step.push(dict(params(), w=np.full((5, 2), 1e6, np.float32)), encoding="f16")
+    with pytest.raises(raftgrid.TensorFileError, match="does not fit bfloat16"):
+        step.push(dict(params(), w=np.full((5, 2), 3.4e38, np.float32)))
     with pytest.raises(raftgrid.TensorFileError, match="after the local steps.*shape"):
         step.push_delta(params(), dict(params(), w=np.zeros((2, 5), np.float32)))
     with pytest.raises(ValueError, match="FedAvg does not take a schedule"):

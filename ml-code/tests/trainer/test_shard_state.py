@@ -1,4 +1,4 @@
-"""The states of shards and error feedback, with a fake workerd."""
+"""The states of shards, with a fake workerd."""
 
 import os
 import pickle
@@ -22,7 +22,6 @@ from raftgrid._tensors.tensor_file import File
 from raftgrid._trainer import memory, workerd_backend
 from raftgrid._trainer.backend import StepInfo, StoredState
 from raftgrid._trainer.held_states import Held, HeldStates, _Upload
-from raftgrid._trainer.shard_state import ShardState
 from raftgrid._trainer.snapshot import Snapshot
 
 ROUNDS = 5
@@ -56,7 +55,7 @@ def train(job, until=None, noise=0.0, at_the_end=lambda: None):
     """Trains with a state, rows and random numbers, and leaves before the step `until`. Returns the
     round, shard and outcome of each replay."""
     replays = []
-    job.init_model({"w": np.zeros((2, 128), np.float32)}, raftgrid.DiLoCo())
+    job.init_model({"w": np.zeros((2, 128), np.float32)}, raftgrid.DiLoCo(), bits=4)
     for step in job.rounds():
         if (step.round, step.shard) == until:
             at_the_end()
@@ -70,12 +69,11 @@ def train(job, until=None, noise=0.0, at_the_end=lambda: None):
             + step.epoch
             + noise
         )
-        options = dict(encoding="i4", error_feedback=True, state={"momentum": momentum})
         is_empty = (step.round, step.shard) == (2, 1)
         result = (
             step.skip()
             if is_empty
-            else step.push_delta(None, {"w": weights - momentum / 8}, **options)
+            else step.push_delta(None, {"w": weights - momentum / 8}, state={"momentum": momentum})
         )
         momentum[:] = np.nan  # the push has made a copy
         replays += [(step.round, step.shard, result.outcome)] if step.is_replay else []
@@ -154,7 +152,7 @@ def test_at_sigterm_the_states_are_stored_and_the_handler_of_the_script_runs(
 
 def test_a_sigterm_during_the_copy_of_a_state_stores_that_state(workerd, large, monkeypatch):
     workerd.num_shards = 1
-    detached = ShardState.detached
+    detached = Snapshot.detached
     store_all = HeldStates.store_all
     may_copy = threading.Event()
 
@@ -174,7 +172,7 @@ def test_a_sigterm_during_the_copy_of_a_state_stores_that_state(workerd, large, 
     try:
         with monkeypatch.context() as patches:
             patches.setattr(HeldStates, "store_all", note_and_store)
-            patches.setattr(ShardState, "detached", stop_and_copy)
+            patches.setattr(Snapshot, "detached", stop_and_copy)
             train(raftgrid.init(), until=(2, 0))
     finally:
         signal.signal(signal.SIGTERM, before)
@@ -247,7 +245,7 @@ def named_state(first_replayed, is_stopping=False):
     step = StepInfo(
         9, 0, 1, 0, 9, shard_state_artifact=f"after {first_replayed - 1}", replay=replay
     )
-    state = ShardState(Snapshot([b"state"]))
+    state = Snapshot([b"state"])
     return states.end_step(step, Held(state, upload=_Upload(4, uploaded)), state)
 
 
@@ -265,7 +263,7 @@ def test_an_upload_waits_for_a_sync_unless_the_updates_are_larger_than_the_state
     large, gradient_bytes, waits
 ):
     states = HeldStates(SimpleNamespace(), stores=True)
-    state = ShardState(Snapshot([b"state"]))
+    state = Snapshot([b"state"])
     replay = [SimpleNamespace(round=round) for round in range(4)]
     step = StepInfo(round=4, shard=0, num_shards=2, seed=0, model_version=4, replay=replay)
     before = Held(state, gradient_bytes=gradient_bytes, upload=_Upload(1, Future()))
@@ -313,31 +311,3 @@ def test_a_model_that_cannot_fit_the_memory_is_refused_with_the_numbers(tmp_path
         raftgrid.RaftgridError, match=r"uses 1\.02 GB.* 2\.00 GB more.* limit is 3\.00 GB"
     ):
         memory.check(1_000_000_000, tmp_path)
-
-
-@pytest.mark.parametrize("encoding", ["i4", "i8", "f16", "bf16"])
-def test_error_feedback_sends_what_rounding_would_lose(encoding):
-    def total(error_feedback):
-        job = raftgrid.init(rounds=200)
-        job.init_model(
-            {"w": np.zeros(2, np.float32), "s": np.zeros((), np.float32)}, raftgrid.SGD(lr=1.0)
-        )
-        grads = {"w": np.array([1.0, 0.0033], np.float32), "s": np.array(1.0, np.float32)}
-        for step in job.rounds():
-            step.load()
-            assert step.state is None
-            for outcome in (Outcome.ACCEPTED, Outcome.DUPLICATE):
-                assert (
-                    step.push(grads, encoding=encoding, error_feedback=error_feedback).outcome
-                    is outcome
-                )
-        return -job.load_final()["w"][1]
-
-    assert abs(total(True) - 0.66) < abs(total(False) - 0.66) / 10
-
-
-def test_error_feedback_needs_an_encoding():
-    job = raftgrid.init()
-    job.init_model({"w": np.zeros(1)})
-    with pytest.raises(ValueError, match="needs an encoding"):
-        next(job.rounds()).push({"w": np.zeros(1)}, error_feedback=True)

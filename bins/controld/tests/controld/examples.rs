@@ -71,7 +71,7 @@ const EXAMPLES: [Example; 8] = [
         script: "local_sgd.py",
         rounds: "4",
         shards: "4",
-        arguments: &["--encoding", "i8"],
+        arguments: &["--bits", "8"],
         needs: "numpy",
     },
     Example {
@@ -79,7 +79,7 @@ const EXAMPLES: [Example; 8] = [
         script: "local_sgd.py",
         rounds: "4",
         shards: "4",
-        arguments: &["--outer", "mean", "--encoding", "bf16"],
+        arguments: &["--outer", "mean", "--bits", "16"],
         needs: "numpy",
     },
 ];

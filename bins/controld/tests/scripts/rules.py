@@ -1,4 +1,4 @@
-"""Trains with one of several update rules, each with an encoding and a state per shard.
+"""Trains with one of several update rules, each with its bits and a state per shard.
 
 The model must be the same alone and on a cluster.
 """
@@ -10,22 +10,22 @@ import numpy as np
 import raftgrid
 
 RULES = {
-    "adam": (raftgrid.Adam(lr=0.05), raftgrid.TrimmedMean(0.34), "i8"),
-    "adamw": (raftgrid.AdamW(lr=0.05, weight_decay=0.1), None, "f16"),
-    "fedadam": (raftgrid.FedAdam(lr=0.1), raftgrid.Clipped(0.5, raftgrid.Median()), "bf16"),
-    "fedavgm": (raftgrid.FedAvgM(lr=0.5, momentum=0.5), None, None),
-    "diloco": (raftgrid.DiLoCo(lr=0.7, momentum=0.9), raftgrid.Clipped(2.0), None),
-    "fedavg": (raftgrid.FedAvg(), None, None),
+    "adam": (raftgrid.Adam(lr=0.05), raftgrid.TrimmedMean(0.34), 8),
+    "adamw": (raftgrid.AdamW(lr=0.05, weight_decay=0.1), None, 4),
+    "fedadam": (raftgrid.FedAdam(lr=0.1), raftgrid.Clipped(0.5, raftgrid.Median()), 16),
+    "fedavgm": (raftgrid.FedAvgM(lr=0.5, momentum=0.5), None, 32),
+    "diloco": (raftgrid.DiLoCo(lr=0.7, momentum=0.9), raftgrid.Clipped(2.0), 32),
+    "fedavg": (raftgrid.FedAvg(), None, 32),
 }
 
 
 def main() -> None:
     name = sys.argv[1]
-    optimizer, combine, encoding = RULES[name]
+    optimizer, combine, bits = RULES[name]
     schedule = raftgrid.schedule.Cosine(decay_rounds=4, warmup_rounds=2) if name == "adam" else None
     job = raftgrid.init(rounds=6, num_shards=3)
     params = {"w": np.zeros((3, 5), dtype=np.float32), "b": np.full(7, 0.25, dtype=np.float32)}
-    job.init_model(params, optimizer=optimizer, schedule=schedule, combine=combine)
+    job.init_model(params, optimizer=optimizer, schedule=schedule, combine=combine, bits=bits)
     for step in job.rounds():
         step.load(params)
         rng = np.random.default_rng(step.seed)
@@ -39,9 +39,9 @@ def main() -> None:
         weight = 1 + step.shard
         if name.startswith("fed") or name == "diloco":
             after = {key: params[key] - np.float32(0.1) * velocity[key] for key in params}
-            step.push_delta(params, after, weight=weight, encoding=encoding, state=velocity)
+            step.push_delta(params, after, weight=weight, state=velocity)
         else:
-            step.push(velocity, weight=weight, encoding=encoding, state=velocity)
+            step.push(velocity, weight=weight, state=velocity)
     job.load_final(params)
     print("model", job.model_sha256, flush=True)
 

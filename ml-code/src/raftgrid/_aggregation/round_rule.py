@@ -33,13 +33,14 @@ def scheduled(optimizer: Optimizer, schedule: Optional[Schedule], round: int) ->
 @dataclass(frozen=True)
 class RoundRule:
     """How a job makes the next model. Raises ValueError for FedAvg with a schedule and for wrong
-    `update_bits`, and TypeError for an optimizer of another library."""
+    `bits`, and TypeError for an optimizer of another library."""
 
     optimizer: Optimizer = field(default_factory=SGD)
     schedule: Optional[Schedule] = None
     combine: Optional[Combine] = None
     """None: the combination of the job, or the weighted mean without a cluster."""
-    update_bits: int = 0
+    bits: int = 32
+    """Of each float32 value in a gradient."""
     pins_shards: bool = False
     """Trainer i computes only shard i, and the job ends with its script."""
 
@@ -55,9 +56,13 @@ class RoundRule:
                 "use raftgrid.SGD or raftgrid.Adam"
             )
         scheduled(self.optimizer, self.schedule, 0)
-        if self.update_bits not in (0, 4, 8):
-            raise ValueError(f"update_bits is {self.update_bits!r}, it must be 0, 4 or 8")
-        object.__setattr__(self, "update_bits", int(self.update_bits))
+        if self.bits not in gradient_encoding.ENCODING_OF_BITS:
+            raise ValueError(f"bits is {self.bits!r}: use 32, 16, 8 or 4")
+
+    @property
+    def update_bits(self) -> int:
+        """The bits to which the update is quantized, or 0 if it stays in float32."""
+        return int(self.bits) if self.bits < 16 else 0
 
     def optimizer_message(self) -> ml_pb2.Optimizer:
         """Returns the optimizer with its schedule."""

@@ -25,6 +25,7 @@ from .tensor_file import Params, Values
 
 SCALE_SUFFIX = "/scale"
 CHANGE_SUFFIX = "/change"
+ENCODING_OF_BITS = {32: None, 16: "BF16", 8: "I8", 4: "I4"}
 _BITS = {"I8": 8, "I4": 4}
 _RAW = {"F64": "<f8", "F32": "<f4", "F16": "<f2", "BF16": "<u2", "I8": "i1", "U8": "u1"}
 _Raw = Dict[str, Tuple[str, np.ndarray]]
@@ -67,32 +68,10 @@ def encode_to_file(params: Values, encoding: str) -> tensor_file.File:
     return _to_file(raw)
 
 
-def encode_with_feedback(
-    params: Values, encoding: str, residual: Params
-) -> Tuple[tensor_file.File, Params]:
-    """Like `encode`, but first adds the rounding errors of the last time. Returns the file and the
-    new errors, and changes no argument.
-
-    Changes get no feedback, because they are relative to a model that has the error already.
-    """
-    raw: _Raw = {}
-    errors = dict(residual)
-    for name, array in tensor_file.canonical(params):
-        if array.dtype != np.float32 or name.endswith(CHANGE_SUFFIX):
-            raw.update(_encoded(name, array, encoding, params))
-            continue
-        error = np.array(array, order="C")
-        errors[name] = error
-        if name in residual and residual[name].shape == array.shape:
-            with np.errstate(over="ignore"):
-                error += residual[name]
-        raw.update(_encoded(name, error, encoding, params))
-        if encoding in _BITS:
-            scales = raw[name + SCALE_SUFFIX][1]
-            quantization.subtract(error, quantization.Quantized(raw[name][1], scales, array.shape))
-        else:
-            error -= _to_float32(*raw[name])
-    return _to_file(raw), errors
+def with_bits(params: Values, bits: int) -> tensor_file.File:
+    """Returns the file that a job with this setting sends. See `encode`."""
+    encoding = ENCODING_OF_BITS[bits]
+    return tensor_file.to_file(params) if encoding is None else encode_to_file(params, encoding)
 
 
 def _encoded(name: str, array: np.ndarray, encoding: str, names: Container[str]) -> _Raw:

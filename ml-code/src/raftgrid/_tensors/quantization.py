@@ -87,13 +87,6 @@ def dequantize(tensor: Quantized) -> np.ndarray:
     return array
 
 
-def subtract(array: np.ndarray, tensor: Quantized) -> None:
-    """Subtracts the values of `tensor` in place. `array` must be contiguous and row-major."""
-    values = array.reshape(-1)
-    for start, end in _chunks(array.size):
-        values[start:end] -= _decode(tensor, start, end)
-
-
 def _decode(tensor: Quantized, start: int, end: int) -> np.ndarray:
     if tensor.codes.dtype == np.int8:
         integers = tensor.codes.reshape(-1)[start:end]

@@ -6,7 +6,7 @@ import json
 import logging
 import math
 import time
-from typing import Any, Mapping, NamedTuple, Optional, Tuple
+from typing import Any, Mapping, Optional, Tuple
 
 from .._aggregation.weighted_mean import mean_metrics
 from .._common.limits import NEGLIGIBLE_WEIGHT
@@ -17,28 +17,10 @@ from .backend import GradientInfo, Outcome, PushResult, StepInfo
 from .data_rows import RowReader
 from .held_states import Held
 from .reports import metrics_json
-from .shard_state import ShardState
 from .snapshot import Snapshot
 from .trainer import Trainer
 
 _log = logging.getLogger("raftgrid")
-ENCODINGS = {"f16": "F16", "bf16": "BF16", "i8": "I8", "i4": "I4"}
-"""Values of `encoding`, and their names in `gradient_encoding`."""
-
-
-class PushOptions(NamedTuple):
-    """The keyword arguments of a push."""
-
-    encoding: Optional[str] = None
-    error_feedback: bool = False
-    state: Any = None
-
-    def check(self) -> None:
-        """Raises ValueError."""
-        if self.encoding is not None and self.encoding not in ENCODINGS:
-            raise ValueError(f"encoding is {self.encoding!r}: use {', '.join(ENCODINGS)} or None")
-        if self.error_feedback and self.encoding is None:
-            raise ValueError('error_feedback needs an encoding, such as "i8"')
 
 
 class Assignment:
@@ -84,27 +66,24 @@ class Assignment:
         contribution: Values,
         weight: float,
         metrics: Optional[Mapping[str, float]],
-        options: PushOptions,
+        state: Any,
     ) -> PushResult:
         """See `Step.push`. Call `has_data` first. Only rank 0 uses `contribution`, and only if it
         has a weight."""
         compute_s = time.monotonic() - self.trainer.fetch_s - self._started_s
-        options.check()
         self.trainer.check_noise_is_secret()
-        if self.trainer.is_private and options.state is not None:
+        if self.trainer.is_private and state is not None:
             raise RaftgridError(
                 "the state of a shard goes through the cluster, and this job is private: "
                 "push without state"
             )
         # A single rank copies its state after it has sent the gradient, while the round is summed.
-        own = Snapshot(
-            () if options.state is None else nested_values.to_file(options.state, {}).views()
-        )
+        own = Snapshot(() if state is None else nested_values.to_file(state, {}).views())
         total, reported, script = self._with_other_ranks(
             float(weight), metrics_json({} if metrics is None else metrics), own
         )
         result = self.trainer.island.from_first(
-            lambda: self._answer(contribution, total, reported, script, options, compute_s)
+            lambda: self._answer(contribution, total, reported, script, compute_s)
         )
         self.is_answered = True
         return result
@@ -112,7 +91,7 @@ class Assignment:
     def skip(self, metrics: Optional[Mapping[str, float]]) -> PushResult:
         """See `Step.skip`."""
         self.has_data(0.0)
-        return self.push({}, 0.0, metrics, PushOptions())
+        return self.push({}, 0.0, metrics, None)
 
     def _with_other_ranks(
         self, weight: float, metrics: str, state: Snapshot
@@ -138,14 +117,13 @@ class Assignment:
         weight: float,
         metrics: str,
         script: Snapshot,
-        options: PushOptions,
         compute_s: float,
     ) -> PushResult:
         before = self.before.state
         if weight == 0.0:
             # It doesn't count, but the file must fit the model.
             file = tensor_file.to_file(gradient_encoding.unchanged(self.model()))
-            state = ShardState(script or before.script, before.residual)
+            state = script or before
             self.keeps_state = not script
         elif not tensor_file.are_finite(contribution):
             _log.warning("%s is skipped, because its gradient isn't finite", self.info)
@@ -158,10 +136,10 @@ class Assignment:
         else:
             self.trainer.check_model_was_loaded(self.info)
             try:
-                file, residual = self._encode(contribution, options)
+                file = gradient_encoding.with_bits(contribution, self.trainer.bits)
             except TensorFileError as error:
                 raise TensorFileError(f"{self.info}: {error}") from None
-            state = ShardState(script, residual)
+            state = script
             self._sketch = (
                 sketch.of_contribution(contribution) if self.trainer.has_tolerance else b""
             )
@@ -182,25 +160,12 @@ class Assignment:
             self.trainer.count_rejection(self.info, result.reason)
         return result
 
-    def _encode(
-        self, contribution: Values, options: PushOptions
-    ) -> Tuple[tensor_file.File, Optional[Params]]:
-        """Returns the file of a gradient, and the residual of error feedback."""
-        if options.encoding is None:
-            return tensor_file.to_file(contribution), None
-        encoding = ENCODINGS[options.encoding]
-        if options.error_feedback:
-            return gradient_encoding.encode_with_feedback(
-                contribution, encoding, self.before.state.residual or {}
-            )
-        return gradient_encoding.encode_to_file(contribution, encoding), None
-
     def _send(
         self,
         file: tensor_file.File,
         weight: float,
         metrics: str,
-        state: ShardState,
+        state: Snapshot,
         compute_s: float,
     ) -> PushResult:
         trainer = self.trainer
@@ -230,7 +195,7 @@ class Assignment:
                 trainer.states.keep(info.shard, self.after)
         return result
 
-    def _finish_replay(self, file: tensor_file.File, state: ShardState) -> PushResult:
+    def _finish_replay(self, file: tensor_file.File, state: Snapshot) -> PushResult:
         self.after = Held(
             state.detached(), self.info.round, self.info.gradient_digest, was_restored=True
         )

@@ -8,11 +8,10 @@ from typing import Generator, Iterator, Optional, Tuple
 
 from .._client import call_status
 from ..errors import RaftgridError
-from . import shard_state
 from .assignment import Assignment
 from .backend import StepInfo
 from .held_states import Held
-from .shard_state import ShardState
+from .snapshot import Snapshot
 from .trainer import Trainer
 
 _log = logging.getLogger("raftgrid")
@@ -36,7 +35,7 @@ def assignments(trainer: Trainer) -> Iterator[Assignment]:
         current = next(own, None)
         if current is None:
             return None
-        return (current.info, Held(ShardState(current.before.state.script)), current.is_continued)
+        return (current.info, Held(current.before.state), current.is_continued)
 
     while True:
         described = trainer.island.from_first(describe_next)
@@ -81,12 +80,8 @@ def _restore(
     """Downloads the stored state of a shard, and yields the replays since. Returns the state before
     the step, and that of the last replay. Returns None if the script left one because it must
     stop."""
-    stored = info.shard_state_artifact
-    state = (
-        shard_state.from_file(trainer.backend.get_state(stored, info.shard))
-        if stored
-        else ShardState()
-    )
+    stored = info.snapshot_artifact
+    state = trainer.backend.get_state(stored, info.shard) if stored else Snapshot()
     held = Held(state, was_restored=True)
     last = None
     for earlier in info.replay:

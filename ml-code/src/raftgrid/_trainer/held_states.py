@@ -16,9 +16,8 @@ from typing import Dict, Iterator, List, NamedTuple, Optional, Tuple
 from .._common import limits
 from .._generated.wire_limits import REPLAYED_ROUNDS_MAX
 from .._tensors.tensor_file import File
-from . import shard_state
 from .backend import Backend, StepInfo, StoredState
-from .shard_state import ShardState
+from .snapshot import Snapshot
 
 
 class _Upload(NamedTuple):
@@ -30,7 +29,7 @@ class _Upload(NamedTuple):
 class Held:
     """The state of a shard after a step."""
 
-    state: ShardState
+    state: Snapshot
     round: Optional[int] = None
     """Of that step. None: the shard has had none."""
     digest: bytes = b""
@@ -80,7 +79,7 @@ class _Paced(File):
 def _is_urgent(step: StepInfo, before: Held) -> bool:
     """The replicas keep an update for each round of a replay. Returns whether these are as large as
     the states of all shards."""
-    return len(step.replay) * before.gradient_bytes >= step.num_shards * before.state.size_bytes()
+    return len(step.replay) * before.gradient_bytes >= step.num_shards * len(before.state)
 
 
 class HeldStates:
@@ -105,7 +104,7 @@ class HeldStates:
         if held is not None and held.precedes(step):
             return held
         self._held.pop(step.shard, None)
-        return None if step.shard_state_artifact or step.replay else Held(ShardState())
+        return None if step.shard_state_artifact or step.replay else Held(Snapshot())
 
     def has_upload(self, step: StepInfo, before: Held) -> bool:
         """Returns whether an upload runs during this step, or begins with it."""
@@ -123,15 +122,14 @@ class HeldStates:
         if before.upload is not None or before.was_restored or not step.replay:
             return False
         return (
-            before.unstored_s * limits.STATE_UPLOAD_SHARE
-            >= before.state.size_bytes() / self._bytes_per_s
+            before.unstored_s * limits.STATE_UPLOAD_SHARE >= len(before.state) / self._bytes_per_s
             or _is_urgent(step, before)
             or step.round - step.replay[0].round >= REPLAYED_ROUNDS_MAX // 2
             or step.round % (REPLAYED_ROUNDS_MAX // 2)
             == 0  # a job can keep a round only with all its states
         )
 
-    def end_step(self, step: StepInfo, before: Held, after: ShardState) -> StoredState:
+    def end_step(self, step: StepInfo, before: Held, after: Snapshot) -> StoredState:
         """Returns what the gradient of a step names. It waits for an upload only if it must."""
         try:
             return self._stored_state(step, before, after)
@@ -139,8 +137,8 @@ class HeldStates:
             if not self._is_stopping and not _is_urgent(step, before):
                 self._link_is_free.clear()
 
-    def _stored_state(self, step: StepInfo, before: Held, after: ShardState) -> StoredState:
-        size_bytes = after.size_bytes()
+    def _stored_state(self, step: StepInfo, before: Held, after: Snapshot) -> StoredState:
+        size_bytes = len(after)
         if not size_bytes or not self._stores:
             return StoredState()
         artifact = step.shard_state_artifact
@@ -155,7 +153,7 @@ class HeldStates:
                 artifact = upload.artifact.result()
                 first = upload.after_round + 1
         others_bytes = sum(
-            held.state.size_bytes() for shard, held in self._held.items() if shard != step.shard
+            len(held.state) for shard, held in self._held.items() if shard != step.shard
         )
         # A shard that has just moved may move again: in a job with a quorum, it does in each round.
         is_too_much = others_bytes and others_bytes + size_bytes > limits.HELD_STATES_BYTES_MAX
@@ -166,18 +164,18 @@ class HeldStates:
             or step.round - first >= REPLAYED_ROUNDS_MAX
         ):
             before.upload = None
-            return StoredState(self._backend.put_state(shard_state.to_file(after), step.shard))
+            return StoredState(self._backend.put_state(after, step.shard))
         return StoredState(artifact, step.round + 1 - first)
 
     def keep(self, shard: int, held: Held) -> None:
         """Replaces the state of a shard. Forgets those of shards that have moved away, and stored
         ones if there are too many."""
         kept = {other: it for other, it in self._held.items() if other != shard}
-        size_bytes = held.state.size_bytes() + sum(it.state.size_bytes() for it in kept.values())
+        size_bytes = len(held.state) + sum(len(it.state) for it in kept.values())
         for other, it in list(kept.items()) if self._stores else ():
             is_too_much = size_bytes > limits.HELD_STATES_BYTES_MAX and it.is_stored
             if is_too_much or (it.round or 0) + 1 < (held.round or 0):
-                size_bytes -= kept.pop(other).state.size_bytes()
+                size_bytes -= len(kept.pop(other).state)
         self._held = {**kept, shard: held}
 
     def store_all(self) -> None:
@@ -191,7 +189,7 @@ class HeldStates:
             if upload is not None and upload.after_round == held.round:
                 artifact = upload.artifact.result()
             else:
-                artifact = self._backend.put_state(shard_state.to_file(held.state), shard)
+                artifact = self._backend.put_state(held.state, shard)
             self._backend.send_digest(held.round or 0, shard, held.digest, artifact)
             held.is_stored = True
             held.artifact = artifact
@@ -200,12 +198,12 @@ class HeldStates:
         with self.keeping:
             return [(shard, held) for shard, held in self._held.items() if not held.is_stored]
 
-    def _start_upload(self, state: ShardState, shard: int) -> "Future[str]":
+    def _start_upload(self, state: Snapshot, shard: int) -> "Future[str]":
         """Its thread doesn't delay the end of the process."""
         artifact: "Future[str]" = Future()
 
         def upload() -> None:
-            file = _Paced(shard_state.to_file(state), self._link_is_free)
+            file = _Paced(state, self._link_is_free)
             started_s = time.monotonic()
             try:
                 stored = self._backend.put_state(file, shard)

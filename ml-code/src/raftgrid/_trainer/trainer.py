@@ -42,6 +42,8 @@ class Trainer:
         self.island = Island(trains=backend.info.num_shards > 0)
         self.states = HeldStates(backend, stores=not self.is_local)
         self.drain = Drain(self._save_for_next_trainer)
+        self.bits = 32
+        """Of each float32 value that this trainer sends."""
         self.fetch_s = 0.0
         """How long this process has waited for models."""
         self.untrained: Set[str] = set()
@@ -71,6 +73,7 @@ class Trainer:
         """See `Job.init_model`."""
         if not self.is_private:
             use_deterministic_kernels(None if self.is_local else self.backend)
+        self.bits = rule.bits
         self._expects_deltas = isinstance(rule.optimizer, (FedAvg, FedAvgM, FedAdam, DiLoCo))
         tensors: frozen.Tensors = {}
         if pytree.is_module(params):

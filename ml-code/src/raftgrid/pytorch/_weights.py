@@ -16,8 +16,6 @@ from .._trainer.trainer import Trainer
 from ..errors import ScriptRefused
 from ..optimizer import Average, FedAvg, Optimizer
 
-_ENCODINGS = {32: None, 16: "BF16", 8: "I8", 4: "I4"}
-
 
 class Averaging(NamedTuple):
     """The options of `Run` that decide the job's model."""
@@ -28,12 +26,11 @@ class Averaging(NamedTuple):
 
     def rule(self) -> RoundRule:
         """Raises ScriptRefused."""
-        if self.bits not in _ENCODINGS:
-            raise ScriptRefused(f"bits is {self.bits!r}: use 32, 16, 8 or 4")
         mean = Average() if self.bits == 32 else FedAvg()
-        update_bits = self.bits if self.bits < 16 else 0
         try:
-            return RoundRule(self.outer or mean, update_bits=update_bits, pins_shards=True)
+            return RoundRule(self.outer or mean, bits=self.bits, pins_shards=True)
+        except ValueError as error:
+            raise ScriptRefused(str(error)) from None
         except TypeError as error:
             raise ScriptRefused(f"invalid `outer`: {error}") from None
 
@@ -52,7 +49,6 @@ class Weights:
         self._trainer = trainer
         self._module = module
         self._sends_weights = isinstance(rule.optimizer, Average)
-        self._encoding = _ENCODINGS[averaging.bits]
         self._frozen = set(frozen.select(module, averaging.trained_later))
         self._names: list[str] = []
         """Of the tensors in the job's model."""
@@ -105,9 +101,7 @@ class Weights:
             else:
                 change = gradient_encoding.change(loaded[name], own[name])
                 values[name + gradient_encoding.CHANGE_SUFFIX] = change
-        if self._encoding is None:
-            return tensor_file.to_file(values)
-        return gradient_encoding.encode_to_file(values, self._encoding)
+        return gradient_encoding.with_bits(values, self._trainer.bits)
 
     def _check_ranks_agree(self, own: Params) -> None:
         replicated = {

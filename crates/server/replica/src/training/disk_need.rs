@@ -81,7 +81,7 @@ pub(super) fn shortage(
     Ok(Some(format!(
         "the job doesn't fit the disks: with a model of {}, each replica stores at least {}, \
          and the leader needs {} more to sum a round, but {lacking}; free some space, freeze \
-         parameters, or use update_bits=4",
+         parameters, or use bits=4",
         gigabytes(model.data_bytes() as u64),
         gigabytes(stored),
         gigabytes(working),
