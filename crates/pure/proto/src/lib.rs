@@ -7,6 +7,7 @@ pub mod aggregators;
 pub mod checkpoints;
 pub mod erasure_code;
 pub mod exit_code;
+pub mod goodput;
 pub mod groups;
 mod job_phases;
 pub mod limits;

@@ -40,6 +40,13 @@ pub(crate) fn started(machine: &Machine<'_>, row: &mut TaskRow) {
     }
 }
 
+/// Records that the trainer of the open attempt has asked for a step.
+pub(crate) fn ready(machine: &Machine<'_>, row: &mut TaskRow) {
+    if let Some(record) = open_record(row).filter(|record| record.ready_ms == 0) {
+        record.ready_ms = machine.now_ms();
+    }
+}
+
 /// Records the log of the open attempt.
 pub(crate) fn logged(row: &mut TaskRow, artifact: &str) {
     artifact.clone_into(&mut row.mut_task().log_artifact);

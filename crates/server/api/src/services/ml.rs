@@ -123,6 +123,7 @@ impl UploadChunk for GradientChunk {
                 .into(),
             replayed_rounds: self.replayed_rounds,
             compute_ms: self.compute_ms,
+            repeated_ms: self.repeated_ms,
             sync_message: self.take_sync_message(),
             sketch: self.take_sketch(),
             skipped: self.skipped,

@@ -41,6 +41,7 @@ const SLOW_ROUND_MS = 10_000;
 const MISSING_SHARDS_SHOWN = 5;
 const METRICS_SHOWN = 4;
 const ROUND_PARTS = ['computing', 'sending', 'waiting', 'summing', 'storing'];
+const LOSSES = ['starting', 'waiting', 'syncing', 'repeating'];
 
 export function jobPage(live, { id, query }) {
   const [summary, details, about] = [loading(), slot(), h('div', { class: 'columns' })];
@@ -53,7 +54,8 @@ export function jobPage(live, { id, query }) {
     if (number(job.revision) >= number(newest?.revision)) newest = job;
     const { status } = newest.phase === read.job.phase ? read.job : newest;
     const shown = { ...newest, status, waiting: read.job.waiting };
-    update(summary, top(shown), problem(shown, read.round), numbers(shown, roundMs, failures));
+    const figures = numbers(shown, roundMs, failures);
+    update(summary, top(shown), problem(shown, read.round), figures, advice(shown));
     update(about, definition(shown), (shown.resultJson || shown.spec.train) && result(shown));
   }
 
@@ -132,15 +134,35 @@ function problem(job, round) {
   return notice('warn', title, round.missing.slice(0, MISSING_SHARDS_SHOWN).map(shard));
 }
 
+const totalMs = (times, parts) => parts.reduce((sum, part) => sum + number(times[`${part}Ms`]), 0);
+const percent = (ms, total) => Math.round((100 * number(ms)) / (total || 1));
+
+/** Lists the parts that have a visible share of `total` milliseconds. */
+function shares(times, parts, total) {
+  return parts
+    .map((part) => [part, percent(times[`${part}Ms`], total)])
+    .filter(([, share]) => share > 0)
+    .map(([part, share]) => `${part}\u00a0${share}%`)
+    .join(', ');
+}
+
 /** Says where the time of the newest committed round went. */
 function lastRound({ lastRoundTimes }) {
   if (!lastRoundTimes) return ['Last round', NONE];
-  const times = ROUND_PARTS.map((part) => number(lastRoundTimes[`${part}Ms`]));
-  const total = times.reduce((sum, ms) => sum + ms);
-  const shares = ROUND_PARTS.map((part, at) => [part, Math.round((100 * times[at]) / (total || 1))])
-    .filter(([, percent]) => percent > 0)
-    .map(([part, percent]) => `${part}\u00a0${percent}%`);
-  return ['Last round', duration(total), shares.join(', ')];
+  const total = totalMs(lastRoundTimes, ROUND_PARTS);
+  return ['Last round', duration(total), shares(lastRoundTimes, ROUND_PARTS, total)];
+}
+
+function goodputTile({ goodput }) {
+  if (!goodput) return ['Goodput', NONE];
+  const total = totalMs(goodput, ['computing', ...LOSSES]);
+  return ['Goodput', `${percent(goodput.computingMs, total)}%`, shares(goodput, LOSSES, total)];
+}
+
+function advice(job) {
+  if (!job.goodput?.advice || jobState(job) !== 'running') return undefined;
+  const lines = job.goodput.advice.map(({ text }) => sentence(text));
+  return notice('idle', 'The trainers are often idle', lines);
 }
 
 function roundLimit(job, roundMs) {
@@ -178,6 +200,7 @@ function numbers(job, roundMs, failures) {
     return tiles([
       ['Rounds', count(job.roundsCommitted), roundLimit(job, roundMs)],
       elapsed,
+      goodputTile(job),
       lastRound(job),
       failures ?? ['Failures', NONE],
       job.hasModel

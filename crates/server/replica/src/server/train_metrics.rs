@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use raftgrid_proto::round_times::parts;
 use raftgrid_proto::task_types::TRAIN;
-use raftgrid_proto::v1::{JobPhase, JobRow, RoundTimes};
+use raftgrid_proto::v1::{Goodput, JobPhase, JobRow, RoundTimes};
 use raftgrid_state_machine::{Rows, RowsError, views};
 use raftgrid_telemetry::Registry;
 
@@ -30,6 +30,7 @@ struct TrainJob {
     /// Duration of the newest committed round.
     round_ms: Option<u64>,
     times: Option<RoundTimes>,
+    goodput: Option<Goodput>,
 }
 
 impl TrainMetrics {
@@ -55,6 +56,7 @@ impl TrainMetrics {
             metrics_json: job.metrics_json.clone(),
             faulty_nodes: job.faulty_nodes.to_vec(),
             round_ms: None,
+            goodput: job.goodput.clone().into_option(),
             times: job.last_round_times.clone().into_option(),
         });
     }
@@ -81,7 +83,31 @@ impl TrainMetrics {
         replace(registry, "raftgrid_train_faulty_node_state", help, &series);
     }
 
+    fn export_goodput(&self, registry: &Registry) {
+        let mut times = Vec::new();
+        let mut advised = Vec::new();
+        for job in &self.jobs {
+            let Some(goodput) = &job.goodput else { continue };
+            let job_id = ("job_id", job.id.as_str());
+            for (part, ms) in goodput.parts() {
+                times.push(([job_id, ("part", part)], ms as f64 / 1000.0));
+            }
+            for advice in &goodput.advice {
+                advised.push(([job_id, ("setting", advice.get_setting())], 1.0));
+            }
+        }
+        let help = "how all trainers of a job have spent their time on nodes";
+        replace(registry, "raftgrid_train_trainer_seconds", help, &times);
+        let help = "1 for a setting that would raise the goodput of a train job";
+        replace(registry, "raftgrid_train_advice_state", help, &advised);
+        let help = "share of the trainers' time in steps that counted";
+        self.export_by_job(registry, "raftgrid_train_goodput_ratio", help, |job| {
+            job.goodput.as_ref().map(Goodput::ratio)
+        });
+    }
+
     pub(super) fn export(&self, registry: &Registry) {
+        self.export_goodput(registry);
         self.export_faulty_nodes(registry);
         let help = "train jobs without metrics, because too many are running";
         registry.gauge("raftgrid_train_jobs_omitted_count", help, &[]).set(self.omitted as f64);
@@ -183,6 +209,8 @@ mod tests {
         job.mut_spec().set_field_type(TRAIN.to_owned());
         job.mut_spec().mut_train().set_rounds(60);
         job.mut_last_round_times().set_summing_ms(250);
+        job.set_goodput(Goodput { computing_ms: 1_500, syncing_ms: 500, ..Goodput::default() });
+        job.mut_goodput().advice.push_default().set_setting("bits".to_owned());
         let round = RoundRow {
             round: 2,
             opened_at_ms: 1_000,
@@ -220,6 +248,9 @@ mod tests {
         put_job(&mut rows, 1, JobPhase::JOB_RUNNING, r#"{"loss":0.25}"#);
         let text = exported(&rows, &registry);
         for line in [
+            "raftgrid_train_advice_state{job_id=\"job-1\",setting=\"bits\"} 1.0\n",
+            "raftgrid_train_goodput_ratio{job_id=\"job-1\"} 0.75\n",
+            "raftgrid_train_trainer_seconds{job_id=\"job-1\",part=\"syncing\"} 0.5\n",
             "raftgrid_train_faulty_node_state{job_id=\"job-1\",node=\"gpu-3\"} 1.0\n",
             "raftgrid_train_metric_value{job_id=\"job-1\",name=\"loss\"} 0.25\n",
             "raftgrid_train_round_part_seconds{job_id=\"job-1\",part=\"summing\"} 0.25\n",

@@ -3,6 +3,7 @@
 pub mod audit;
 mod drawing;
 pub mod flower;
+mod goodput;
 pub mod list;
 pub(crate) mod logs;
 pub(crate) mod name_conflict;
@@ -235,6 +236,7 @@ pub(crate) fn job_json(job: &JobMessage) -> Value {
         "extensions": job.get_extensions(),
         "last_round_ms": round_times::json(job.last_round_times.as_ref()),
         "all_rounds_ms": round_times::json(job.total_round_times.as_ref()),
+        "goodput": goodput::json(job),
         "elements": elements_json(job),
     })
 }
@@ -320,6 +322,7 @@ fn show(context: &Context, response: &GetJobResponse, waits: String) {
     ];
     if job.get_spec().has_train() {
         pairs.extend(training_lines(job));
+        pairs.extend(goodput::lines(job));
     }
     pairs.extend(checkpoints::lines(response.checkpoints.as_ref()));
     if let Some(counts) = job.elements.as_ref() {

@@ -18,6 +18,7 @@ use raftgrid_terminal::output::{line, thousands};
 use serde_json::{Value, json};
 
 use super::drawing::Drawing;
+use super::goodput;
 use super::round_count::with_limit;
 use super::waiting::WaitingReasons;
 use super::waiting::is_held_up;
@@ -29,6 +30,8 @@ const LEADER_INTERVAL: Duration = Duration::from_millis(150);
 /// How long the trainers of a finished job may take to report their results. Longer than a lease
 /// and its retry.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time between two reports of the goodput.
+const GOODPUT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The current leader. A thread asks for it, so that printing a round never waits for an
 /// unresponsive replica.
@@ -233,15 +236,20 @@ pub(crate) fn follow(context: &Context, client: &Client, name: &str, lines: bool
     }
     let mut rounds = Rounds::since(Instant::now());
     let mut shown = BTreeSet::new();
+    let mut reported = Instant::now();
     for change in client.watch_job(name, 0) {
         let mut change = change?;
         if let (Some(round), Some(leader)) = (rounds.next(&change), &leader) {
             let leader = leader.name();
             if context.output.is_json() {
-                line(round_json(&round, &leader));
+                line(round_json(&round, &leader, change.get_job()));
             } else {
                 let text = round_line(&round, &leader);
                 drawing.round(round.number, &round.metrics_json, || line(text));
+                if reported.elapsed() >= GOODPUT_INTERVAL {
+                    reported = Instant::now();
+                    drawing.above(|| report_goodput(context, change.get_job()));
+                }
             }
         }
         job = change.take_job();
@@ -258,6 +266,7 @@ pub(crate) fn follow(context: &Context, client: &Client, name: &str, lines: bool
     }
     let job = settled(client, &job)?;
     if lines && !context.output.is_json() {
+        drawing.above(|| report_goodput(context, &job));
         drawing.end(|| line(format_args!("job {name} is {}", job.status)));
     }
     // A second computation may arrive after the last round.
@@ -271,6 +280,12 @@ pub(crate) fn follow(context: &Context, client: &Client, name: &str, lines: bool
         ));
     }
     Ok(job)
+}
+
+fn report_goodput(context: &Context, job: &Job) {
+    for (name, text) in goodput::lines(job) {
+        context.output.note(format_args!("{name}: {text}"));
+    }
 }
 
 /// Returns the reasons why a job may not repeat its bits, each only once.
@@ -301,7 +316,7 @@ fn new_warnings(job: &Job, shown: &mut BTreeSet<String>) -> Vec<String> {
     warnings
 }
 
-fn round_json(round: &Round, leader: &str) -> Value {
+fn round_json(round: &Round, leader: &str, job: &Job) -> Value {
     let metrics = serde_json::from_str::<Value>(&round.metrics_json).unwrap_or(Value::Null);
     let ms = u64::try_from(round.took.as_millis()).unwrap_or(u64::MAX);
     json!({
@@ -311,6 +326,7 @@ fn round_json(round: &Round, leader: &str) -> Value {
         "leader": leader,
         "ms": ms,
         "ended": round.ended,
+        "goodput": goodput::json(job),
     })
 }
 

@@ -1,11 +1,13 @@
 //! Commands for the rounds, gradients and models of train jobs.
 
+mod advice;
 pub(crate) mod archive;
 pub(crate) mod assignment_holder;
 pub(crate) mod assignments;
 pub(crate) mod curves;
 pub(crate) mod deadlines;
 pub(crate) mod disputes;
+mod goodput;
 pub(crate) mod gradients;
 pub(crate) mod history;
 pub(crate) mod hyperparameters;

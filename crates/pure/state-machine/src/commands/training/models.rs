@@ -16,8 +16,8 @@ use super::hyperparameters::{check_combine, check_optimizer};
 use super::rounds::{record_fingerprint, train_job};
 use super::trainers::trainer_of;
 use super::{
-    archive, curves, disputes, kept_rounds, offers, origins, pinned_shards, round_times, rounds,
-    skipped_steps,
+    archive, curves, disputes, goodput, kept_rounds, offers, origins, pinned_shards, round_times,
+    rounds, skipped_steps,
 };
 use crate::commands::access::group_quotas;
 use crate::commands::artifacts::artifact_deletion::{self, UPDATE_KIND};
@@ -257,6 +257,7 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
         contributions.iter().map(|row| row.get_description().replayed_rounds).max().unwrap_or(0);
     offers::release_holders(machine, job_row.sequence, &mut contributions);
     round_times::record(job_row.mut_job(), &round, &contributions, command.sum_ms);
+    goodput::record(&machine.rows, &mut job_row, &round, &contributions)?;
     let contribution_bytes: u64 =
         contributions.iter().map(|row| u64::from(row.compute_size())).sum();
     round.ledger_bytes = contribution_bytes + round.metrics_json.len() as u64;

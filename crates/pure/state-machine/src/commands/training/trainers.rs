@@ -9,6 +9,7 @@ use raftgrid_proto::v1::{
 
 use super::assignment_holder::{is_same_attempt, is_working_on};
 use super::{assignments, disputes, rounds};
+use crate::attempts;
 use crate::commands::jobs::job_phase::require_running;
 use crate::commands::jobs::job_types::TRAIN;
 use crate::commands::lookup;
@@ -30,6 +31,7 @@ pub(crate) fn ready(machine: &mut Machine<'_>, command: &TrainerReady) -> Handle
         return Ok(machine.existing(row.get_task().revision));
     }
     row.ready = true;
+    attempts::ready(machine, &mut row);
     if command.model_given {
         row.model_given = true;
         row.model_given_version = command.model_version;
