@@ -126,7 +126,7 @@ fn words_after_two_dashes_belong_to_the_script() {
         (train.shards, train.trainers, train.rounds, train.watch),
         (6, Some(3), Some(60), true)
     );
-    assert_eq!(train.verify, 0.01);
+    assert_eq!(train.verify, None);
 }
 
 #[test]

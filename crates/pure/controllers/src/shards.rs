@@ -10,9 +10,11 @@
 //! If the job has sites, only the trainers at a shard's site can get it. A pinned shard has
 //! only one trainer.
 //!
-//! A shard gets a further trainer if its node is lost, or if it is a straggler. An offered
-//! gradient is withdrawn when the lease of its holder ends. In a sealed round, the sum notices
-//! that.
+//! A shard that loses its trainer during a round waits until some trainer is idle, because that one
+//! finishes it first (list scheduling). A straggler gets a backup on an idle trainer, too.
+//!
+//! An offered gradient is withdrawn when the lease of its holder ends. In a sealed round, the sum
+//! notices that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,11 +32,11 @@ use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
 use crate::stop_commands::fail;
 use crate::stragglers::{
-    Arrivals, Progress, first_step_straggles_at, has_delayed, replayed_at, skips_round,
-    straggles_at, with_several_steps,
+    Arrivals, Progress, first_step_straggles_at, has_delayed, skips_round, straggles_at,
+    with_several_steps, with_time_to_finish,
 };
 use crate::types::Millis;
-use crate::verify::wants_verify;
+use crate::verify::{for_idle_trainers, must_verify};
 use crate::view::{JobView, RoundView, View};
 
 /// A trainer that can take assignments.
@@ -93,64 +95,68 @@ impl Shards {
         liveness: &Liveness,
         outbox: &mut Outbox,
     ) -> Option<Millis> {
+        self.forget_ended_jobs(context.view);
+        let jobs = context.view.driven_jobs();
+        jobs.filter_map(|(sequence, job)| self.step_job(context, liveness, sequence, job, outbox))
+            .min()
+    }
+
+    /// Proposes at most one command for the job. Returns when to run again.
+    fn step_job(
+        &mut self,
+        context: &StepContext<'_>,
+        liveness: &Liveness,
+        sequence: u64,
+        job: &JobView,
+        outbox: &mut Outbox,
+    ) -> Option<Millis> {
         let now = context.now;
         let view = context.view;
-        self.forget_ended_jobs(view);
-        let mut wake: Option<Millis> = None;
-        for (sequence, job) in view.driven_jobs() {
-            let Some(head) = job.head() else { continue };
-            let policy = RoundPolicy::from_job(&job.row);
-            if job.row.get_job().phase != JobPhase::JOB_RUNNING
-                || head.row.phase != RoundPhase::ROUND_OPEN
-            {
-                continue;
-            }
-            let subject = Subject::Job(sequence);
-            if !outbox.is_free(&subject) {
-                continue;
-            }
-            if let Some(withdrawal) = withdraw_lost(view, job, head) {
-                outbox.put(subject, Command_oneof_kind::withdraw_gradient(withdrawal));
-                continue;
-            }
-            let mut trainers = trainers(context, liveness, sequence);
-            if let Some(until) = self.wait_for_trainers(now, view, sequence, job, trainers.len()) {
-                wake = Some(wake.map_or(until, |wake| wake.min(until)));
-                continue;
-            }
-            for trainer in &mut trainers {
-                trainer.may_hang = skips_round(context, job, head, trainer.task_id);
-            }
-            let arrivals = self.progress.observe(context, sequence, policy.shards, head);
-            count_unfinished(view, head, &mut trainers);
-            let mut plan = plan_open(context, liveness, job, head, &policy, &mut trainers);
-            if plan.assignments.is_empty() {
-                let stragglers = plan_stragglers(context, job, head, arrivals, &mut trainers);
-                plan.assignments = stragglers.assignments;
-                plan.next_check =
-                    [plan.next_check, stragglers.next_check].into_iter().flatten().min();
-            }
-            let command = assign_shards(job, head.row.round, plan.assignments);
-            if let Some(command) = command.or_else(|| plan_third(view, job, &mut trainers)) {
-                outbox.put(subject, Command_oneof_kind::assign_shards(command));
-                continue;
-            }
-            if are_sites_away(context, job, sequence, head, &policy, &trainers) {
-                let job_id = job.row.get_job().job_id.clone();
-                let round = head.row.round;
-                let seal =
-                    SealRound { job_id, round, sites_are_away: true, ..SealRound::default() };
-                outbox.put(subject, Command_oneof_kind::seal_round(seal));
-                continue;
-            }
-            wake = [wake, plan.next_check].into_iter().flatten().min();
-            match self.give_up_at(now, sequence, plan.refused_by_all) {
-                Some((shard, at)) if now >= at => outbox.put(subject, reject(head, job, shard)),
-                Some((_, at)) => wake = Some(wake.map_or(at, |wake| wake.min(at))),
-                None => {}
-            }
+        let subject = Subject::Job(sequence);
+        let head = job.head().filter(|head| head.row.phase == RoundPhase::ROUND_OPEN)?;
+        if job.row.get_job().phase != JobPhase::JOB_RUNNING || !outbox.is_free(&subject) {
+            return None;
         }
-        wake
+        if let Some(withdrawal) = withdraw_lost(view, job, head) {
+            outbox.put(subject, Command_oneof_kind::withdraw_gradient(withdrawal));
+            return None;
+        }
+        let mut trainers = trainers(context, liveness, sequence);
+        if let Some(until) = self.wait_for_trainers(now, view, sequence, job, trainers.len()) {
+            return Some(until);
+        }
+        for trainer in &mut trainers {
+            trainer.may_hang = skips_round(context, job, head, trainer.task_id);
+        }
+        let policy = RoundPolicy::from_job(&job.row);
+        let arrivals = self.progress.observe(context, sequence, policy.shards, head);
+        count_unfinished(view, head, &mut trainers);
+        let mut plan = plan_open(context, liveness, job, head, &policy, &mut trainers);
+        if plan.assignments.is_empty() {
+            let stragglers = plan_stragglers(context, job, head, arrivals, &mut trainers);
+            plan.assignments = stragglers.assignments;
+            plan.next_check = [plan.next_check, stragglers.next_check].into_iter().flatten().min();
+        }
+        let assign = assign_shards(job, head.row.round, plan.assignments)
+            .or_else(|| plan_third(view, job, &mut trainers))
+            .or_else(|| plan_idle(view, job, trainers.clone()));
+        if let Some(assign) = assign {
+            outbox.put(subject, Command_oneof_kind::assign_shards(assign));
+            return None;
+        }
+        if are_sites_away(context, job, sequence, head, &policy, &trainers) {
+            let job_id = job.row.get_job().job_id.clone();
+            let round = head.row.round;
+            let seal = SealRound { job_id, round, sites_are_away: true, ..SealRound::default() };
+            outbox.put(subject, Command_oneof_kind::seal_round(seal));
+            return None;
+        }
+        match self.give_up_at(now, sequence, plan.refused_by_all) {
+            Some((shard, at)) if now >= at => outbox.put(subject, reject(head, job, shard)),
+            Some((_, at)) => return Some(plan.next_check.map_or(at, |next| next.min(at))),
+            None => {}
+        }
+        plan.next_check
     }
 
     fn forget_ended_jobs(&mut self, view: &View) {
@@ -215,7 +221,6 @@ pub(crate) fn plan_next(
         return None;
     }
     let mut trainers = trainers(context, liveness, sequence);
-    let train = job.row.get_job().get_spec().get_train();
     // Trainers that did not finish the closed round are still working on it.
     count_unfinished(context.view, closed, &mut trainers);
     // A trainer that hangs skips a round. Otherwise every round would be late, and that would
@@ -230,11 +235,34 @@ pub(crate) fn plan_next(
     for shard in free {
         assignments.push(assign(&mut trainers, shard, false, |_| true)?);
     }
-    let verified = assignments.iter().filter(|first| wants_verify(train, job, round, first.shard));
+    let verified =
+        assignments.iter().filter(|first| must_verify(context.view, job, round, first.shard));
     let owners: Vec<(u32, Owner)> =
         verified.map(|first| (first.shard, new_owner(&trainers, first))).collect();
     for (shard, owner) in owners {
         assignments.extend(assign_elsewhere(&empty, &mut trainers, shard, &owner));
+    }
+    assign_shards(job, round, assignments)
+}
+
+/// Lets trainers with less work than others verify steps of the round before. Those are in the
+/// ledger, so a fast verification can't take a shard's state away from its trainer.
+fn plan_idle(view: &View, job: &JobView, mut trainers: Vec<Trainer<'_>>) -> Option<AssignShards> {
+    let head = job.head().filter(|head| head.row.accepted == 0)?;
+    let round = head.row.round.checked_sub(1)?;
+    let before = &job.before;
+    if before.assignments.values().any(|held| held.get_assignment().verify) {
+        return None;
+    }
+    let steps_of_round = trainers.iter().map(|trainer| trainer.unfinished).max()?;
+    let has_time = |trainer: &Trainer<'_>| trainer.unfinished < steps_of_round && !trainer.may_hang;
+    trainers.iter().find(|trainer| has_time(trainer))?;
+    let spare = trainers.iter().filter(|trainer| trainer.unfinished == 0).count();
+    let mut assignments = Vec::new();
+    for shard in for_idle_trainers(job.train(), round, spare) {
+        let Some(owner) = owner(view, before, &[], shard) else { continue };
+        trainers.retain(has_time);
+        assignments.extend(assign_elsewhere(before, &mut trainers, shard, &owner));
     }
     assign_shards(job, round, assignments)
 }
@@ -416,9 +444,8 @@ fn count_unfinished(view: &View, round: &RoundView, trainers: &mut [Trainer<'_>]
 
 /// Plans the open round. The trainers' unfinished work is already counted.
 ///
-/// If the node of an assignment is unresponsive, a second trainer gets the same shard before the
-/// lease ends, as for a verification. The first answer counts, so the round does not wait for the
-/// lease of a dead worker.
+/// If the node of an assignment is unresponsive, the shard gets a backup before the lease ends. The
+/// first answer counts, so the round does not wait for the lease of a dead worker.
 fn plan_open(
     context: &StepContext<'_>,
     liveness: &Liveness,
@@ -429,14 +456,15 @@ fn plan_open(
 ) -> RoundAssignments {
     let view = context.view;
     let round = &head.row;
-    let train = job.row.get_job().get_spec().get_train();
+    // After a deadline, a trainer drops the shards that it has lost, so it may never look idle.
+    let may_take_over = policy.deadline_ms > 0 || trainers.iter().any(|it| it.unfinished == 0);
     let live = live_assignments(view, head);
     let mut owners: BTreeMap<u32, Owner> = BTreeMap::new();
     let mut free = Vec::new();
     for shard in policy.shard_order(round.round) {
         if let Some(owner) = owner(view, head, &live, shard) {
             owners.insert(shard, owner);
-        } else {
+        } else if may_take_over {
             free.push(shard);
         }
     }
@@ -454,14 +482,15 @@ fn plan_open(
     for first in &plan.assignments {
         owners.insert(first.shard, new_owner(trainers, first));
     }
-    for shard in 0..train.shards {
+    for shard in 0..policy.shards {
         let Some(owner) = owners.get(&shard) else { continue };
         let lost_at =
             liveness.lost_at(context, &owner.node_id).filter(|_| !head.has_contribution(shard));
         let lost = lost_at.is_some_and(|at| context.now >= at);
-        let verify = wants_verify(train, job, round.round, shard);
-        if (lost || verify) && !has_second(head, &live, shard) {
-            plan.assignments.extend(assign_elsewhere(head, trainers, shard, owner));
+        let is_verified = must_verify(view, job, round.round, shard);
+        if (is_verified || (lost && may_take_over)) && !has_second(head, &live, shard) {
+            let second = assign_elsewhere(head, trainers, shard, owner);
+            plan.assignments.extend(second.map(|it| if is_verified { it } else { as_backup(it) }));
         }
         let soon = lost_at.filter(|at| *at > context.now);
         plan.next_check = [plan.next_check, soon].into_iter().flatten().min();
@@ -494,8 +523,7 @@ fn plan_stragglers(
             _ => straggles_at(context, job, head, computations.len()),
         };
         let Some(at) = deadline.filter(|_| !head.has_contribution(shard)) else { continue };
-        let at =
-            replayed_at(context, job, head, shard).map_or(at, |replayed_at| at.max(replayed_at));
+        let at = with_time_to_finish(context, job, head, computations, at);
         if context.now < at {
             plan.next_check = Some(plan.next_check.map_or(at, |next| next.min(at)));
             continue;
@@ -504,9 +532,13 @@ fn plan_stragglers(
         let verify = computations.iter().any(|assignment| !assignment.verify);
         let is_idle =
             |trainer: &Trainer<'_>| trainer.unfinished == 0 && !was_assigned(head, trainer, shard);
-        plan.assignments.extend(assign(trainers, shard, verify, is_idle));
+        plan.assignments.extend(assign(trainers, shard, verify, is_idle).map(as_backup));
     }
     plan
+}
+
+fn as_backup(assignment: ShardAssignment) -> ShardAssignment {
+    ShardAssignment { is_backup: assignment.verify, ..assignment }
 }
 
 /// Returns the trainer that contributed the shard or is working on it.

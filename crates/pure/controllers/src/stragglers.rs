@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftgrid_proto::v1::ShardAssignment;
+use raftgrid_proto::v1::{AssignmentRow, ShardAssignment};
 use raftgrid_state_machine::RoundPolicy;
 
 use crate::limits::COMPUTATIONS_MAX;
@@ -55,21 +55,36 @@ pub(crate) fn straggles_at(
     Some(open_for(context, round, usual_ms * (computations as u64 + 1)))
 }
 
-/// Returns when a shard becomes a straggler if its state must be replayed. Its trainer may be
-/// replaying too, so each replayed round adds a usual round. Returns `None` if the state is stored.
-pub(crate) fn replayed_at(
+/// Postpones the time `at` which a shard straggles, until each of its `computations` could have
+/// ended. A backup that begins just before that would delay the next round by a step.
+///
+/// A trainer gets twice the time of the shard's last step, from when it could begin. It gets a
+/// usual round more for each step that it may have to replay.
+pub(crate) fn with_time_to_finish(
     context: &StepContext<'_>,
     job: &JobView,
     round: &RoundView,
-    shard: u32,
-) -> Option<Millis> {
-    let last = job.before.submitted.get(&shard)?;
-    let replayed_rounds = u64::from(last.get_description().replayed_rounds);
-    let is_stored = replayed_rounds == 0 || !last.later_state_artifact.is_empty();
-    if is_stored {
-        return None;
-    }
-    Some(open_for(context, round, usual_ms(context, job)? * (2 + replayed_rounds)))
+    computations: &[&ShardAssignment],
+    at: Millis,
+) -> Millis {
+    let Some(last) = job.before.submitted.get(&computations[0].shard) else { return at };
+    let step_ms = u64::from(last.get_description().compute_ms);
+    let replay_ms = usual_ms(context, job).unwrap_or(0) * u64::from(last.newest_state().age);
+    let finished_at = |it: &&ShardAssignment| {
+        let has_state = it.task_id == last.task_id && it.epoch == last.epoch;
+        let allowed_ms = 2 * step_ms + if has_state { 0 } else { replay_ms };
+        context.now + allowed_ms.saturating_sub(context.elapsed_ms(could_begin_ms(job, round, it)))
+    };
+    computations.iter().map(finished_at).fold(at, Millis::max)
+}
+
+/// Returns the cluster time of the assignment, or that of the trainer's last answer if it is later.
+fn could_begin_ms(job: &JobView, round: &RoundView, computation: &ShardAssignment) -> u64 {
+    let is_own = |held: &&AssignmentRow| held.get_assignment().task_id == computation.task_id;
+    let assigned = round.assignments_of(computation.shard).filter(is_own);
+    let all = round.assignments.values().chain(job.before.assignments.values());
+    let answered_ms = all.filter(is_own).map(|held| held.answered_at_ms);
+    assigned.map(|held| held.assigned_at_ms).chain(answered_ms).max().unwrap_or(0)
 }
 
 /// Returns when the first step of a trainer is a straggler: after twice the time in which a quarter

@@ -1,26 +1,47 @@
 //! Selects the shards that are computed twice, to verify their results.
 
-use raftgrid_proto::v1::TrainSpec;
+use raftgrid_proto::v1::{AssignmentRow, TrainSpec};
 use sha2::{Digest, Sha256};
 
-use crate::view::JobView;
+use crate::view::{JobView, View};
 
-/// Returns whether the shard is computed twice in this round. A hash selects the fraction `verify`
-/// of all (round, shard) pairs. Shard 0 is also selected in round 0 and until the first comparison
-/// was made, so that every job with `verify` compares at least one result. A second trainer
-/// must replay the steps since the shard's state was stored, so such shards are selected less
-/// often.
-pub(crate) fn wants_verify(train: &TrainSpec, job: &JobView, round: u64, shard: u32) -> bool {
-    // A second gradient would differ, and reveal more of the data.
-    if train.verify <= 0.0 || train.private {
-        return false;
+/// Returns whether the shard is computed twice in this round, even if the round waits for that.
+/// Shard 0 is, until the job has compared one result.
+pub(crate) fn must_verify(view: &View, job: &JobView, round: u64, shard: u32) -> bool {
+    let train = job.train();
+    let is_first = shard == 0 && (round == 0 || lacks_comparison(view, job, round));
+    let is_sampled = sample(train.seed, round, shard) < train.verify;
+    may_verify(train) && (is_first || (is_sampled && !train.verifies_when_idle))
+}
+
+/// Returns the shards of this round that idle trainers verify, in the order in which they are
+/// taken. `spare` trainers have no shard at all, so each of them can take one.
+pub(crate) fn for_idle_trainers(train: &TrainSpec, round: u64, spare: usize) -> Vec<u32> {
+    if !may_verify(train) || !train.verifies_when_idle {
+        return Vec::new();
     }
-    let has_compared = job.row.get_job().compared > 0 || job.row.get_job().mismatches > 0;
-    let first = shard == 0 && (round == 0 || !has_compared);
+    let mut drawn: Vec<(f64, u32)> =
+        (0..train.shards).map(|shard| (sample(train.seed, round, shard), shard)).collect();
+    drawn.sort_by(|a, b| a.0.total_cmp(&b.0));
+    let sampled = drawn.partition_point(|(number, _)| *number < train.verify);
+    drawn.into_iter().take(sampled.max(spare)).map(|(_, shard)| shard).collect()
+}
+
+/// In a private job, a second gradient would differ, and reveal more of the data.
+fn may_verify(train: &TrainSpec) -> bool {
+    train.verify > 0.0 && !train.private
+}
+
+/// Whether no result was compared yet, and no verification of the round before is under way.
+fn lacks_comparison(view: &View, job: &JobView, round: u64) -> bool {
+    let counts = job.row.get_job();
     let before = job.head().filter(|head| head.row.round < round).unwrap_or(&job.before);
-    let replayed =
-        before.submitted.get(&shard).map_or(0, |row| row.get_description().replayed_rounds);
-    first || sample(train.seed, round, shard) * f64::from(1 + replayed) < train.verify
+    let is_under_way = |held: &AssignmentRow| {
+        let it = held.get_assignment();
+        !held.answered && it.is_verification() && view.lease_is_open(&it.task_id, it.epoch)
+    };
+    counts.compared + counts.within_tolerance + counts.mismatches == 0
+        && !before.assignments_of(0).any(is_under_way)
 }
 
 /// Returns a number from 0 to 1, uniformly distributed, from the SHA-256 of (seed, round, shard).

@@ -15,6 +15,7 @@ pub mod outputs;
 pub mod pins;
 pub mod platforms;
 pub mod round_times;
+pub mod shard_states;
 pub mod sites;
 pub mod task_types;
 pub mod trainers;

@@ -367,6 +367,7 @@ fn train(train: keys::Train) -> TrainSpec {
         rounds: train.rounds.unwrap_or(raftgrid_proto::limits::ROUNDS_MAX),
         seed: train.seed,
         verify: train.verify.unwrap_or(0.01),
+        verifies_when_idle: train.verify.is_none(),
         norm_limit: train.norm_limit,
         retain_rounds: train.retain_rounds,
         quorum: train.quorum,

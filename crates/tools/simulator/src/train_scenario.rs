@@ -268,6 +268,7 @@ impl TrainScenario {
         train.rounds = self.rounds;
         train.seed = self.seed;
         train.verify = self.verify;
+        train.verifies_when_idle = self.verify < 1.0 && self.seed.is_multiple_of(2);
         train.aggregators =
             if self.sums_on_workers { aggregators::WORKERS } else { aggregators::REPLICAS }
                 .to_owned();

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftgrid_proto::v1::{AssignmentRow, ContributionRow, JobRow, RoundPhase, RoundRow};
+use raftgrid_proto::v1::{AssignmentRow, ContributionRow, JobRow, RoundPhase, RoundRow, TrainSpec};
 use raftgrid_state_machine::RowsError;
 
 use super::decode;
@@ -22,7 +22,7 @@ pub(crate) struct JobView {
     /// A trainer stays here after it has answered, because it began its work on `head` late. So
     /// this set can't be derived from `before`.
     pub(crate) behind: BTreeSet<String>,
-    /// The round before `head`. Only its assignments are kept up to date.
+    /// The round before `head`. Its own row is not kept up to date.
     pub(crate) before: RoundView,
 }
 
@@ -31,6 +31,10 @@ impl JobView {
     /// model 0.
     pub(crate) fn head(&self) -> Option<&RoundView> {
         self.head.as_ref()
+    }
+
+    pub(crate) fn train(&self) -> &TrainSpec {
+        self.row.get_job().get_spec().get_train()
     }
 
     fn note_round_time(&mut self, row: &RoundRow) {
@@ -65,6 +69,8 @@ impl JobView {
             // The same entry has committed the round, so the sender isn't behind.
             self.before.accept(row);
             self.find_behind();
+        } else if self.before.row.round == row.round {
+            self.before.submitted.insert(row.shard, row);
         }
     }
 

@@ -58,7 +58,8 @@ fn steps_of(
         // A trainer that missed a closed round gets newer work instead.
         let closed = round.phase != RoundPhase::ROUND_OPEN;
         let assignments = views::assignments_of_epoch(rows, job.sequence, number, epoch)?;
-        for lease in open_leases(&assignments, task).filter(|lease| !closed || lease.verify) {
+        let is_needed = |lease: &&ShardAssignment| !closed || lease.is_verification();
+        for lease in open_leases(&assignments, task).filter(is_needed) {
             steps.push(step(rows, job, &round, lease.shard)?);
         }
     }

@@ -56,9 +56,9 @@ pub struct Train {
     /// Seed of job.seed and of every step of job.rounds()
     #[structopt(long, default_value = "0", value_name = "N")]
     pub seed: u64,
-    /// Share of the gradients to compute twice and compare, 0 to 1
-    #[structopt(long, default_value = "0.01", value_name = "SHARE")]
-    pub verify: f64,
+    /// Share of the steps to compute twice, 0 to 1 [default: only idle trainers do]
+    #[structopt(long, value_name = "SHARE")]
+    pub verify: Option<f64>,
     /// Relative distance up to which two gradients agree
     #[structopt(long, default_value = "0", value_name = "DISTANCE")]
     pub tolerance: f64,
@@ -179,7 +179,7 @@ pub(crate) fn check(args: &Train) -> Result<()> {
     }
     let mut train = TrainSpec { sites: args.sites.clone().into(), ..TrainSpec::default() };
     put_rules(&args.rules, args.quorum.unwrap_or(args.shards), &mut train)?;
-    if !(0.0..=1.0).contains(&args.verify) {
+    if args.verify.is_some_and(|share| !(0.0..=1.0).contains(&share)) {
         return wrong("--verify is a share between 0 and 1", "--verify 0.01");
     }
     Ok(())
@@ -224,7 +224,6 @@ fn job_file(args: &Train) -> Result<JobFile> {
         "script": args.script.display().to_string(), "args": args.args, "shards": args.shards,
         "rounds": args.rounds.unwrap_or(ROUNDS_MAX),
         "quorum": args.quorum.unwrap_or(0),
-        "verify": args.verify,
         "private": args.private, "aggregators": args.aggregators.clone().unwrap_or_default(),
         "processes": args.processes.unwrap_or(0),
         "platform": args.platform.clone().unwrap_or_default(),
@@ -234,6 +233,9 @@ fn job_file(args: &Train) -> Result<JobFile> {
     }});
     if let Some(trainers) = args.trainers {
         file["train"]["trainers"] = json!(trainers);
+    }
+    if let Some(share) = args.verify {
+        file["train"]["verify"] = json!(share);
     }
     if !inputs.is_empty() {
         file["train"]["inputs"] = json!(inputs);

@@ -193,6 +193,7 @@ fn train_parts(train: &TrainSpec) -> Value {
         quorum: _,
         seed: _,
         verify: _,
+        verifies_when_idle: _,
         platform: _,
         openblas_coretype: _,
         retain_rounds: _,

@@ -10,9 +10,9 @@ use protobuf::Message;
 use raftgrid_controllers::{Action, AggregateError, Config, Control, Heartbeat, Input};
 use raftgrid_proto::v1::{
     BeginArtifact, Command, Command_oneof_kind as Kind, CommandReply, CommitGradient, CommitModel,
-    ContributionRow, GradientDescription, JobPhase, JobRow, JobSpec, Node, Optimizer, Outcome,
-    Receipt, ReportResult, RoundPhase, RoundRow, Start, SubmitJob, TaskRow, TaskSpec, TaskStatus,
-    TrainSpec, TrainerReady,
+    ContributionRow, Goodput, GradientDescription, JobPhase, JobRow, JobSpec, Node, Optimizer,
+    Outcome, Receipt, ReportResult, RoundPhase, RoundRow, Start, SubmitJob, TaskRow, TaskSpec,
+    TaskStatus, TrainSpec, TrainerReady,
 };
 use raftgrid_state_machine::{
     MemRows, RoundInputs, Rows, Table, apply, check_invariants, command, encode_batch,
@@ -485,4 +485,21 @@ fn a_restarted_worker_gets_its_trainer_back_immediately() {
         "the trainer should restart before its lease expires: {} ms",
         resumed - killed
     );
+}
+
+/// Returns the comparisons and the goodput of a job whose steps take a second.
+fn with_idle_verification(trainers: u32) -> (u64, Goodput) {
+    let mut cluster = Cluster::new(trainers as usize);
+    cluster.workers.iter_mut().for_each(|worker| worker.pace_ms = 1_000);
+    cluster.submit_with(trainers, 0.5, |train| train.verifies_when_idle = true);
+    let mut job = cluster.run(60_000, |_| ()).take_job();
+    (job.compared, job.take_goodput())
+}
+
+#[test]
+fn busy_trainers_verify_once_and_idle_ones_go_on() {
+    let (compared, goodput) = with_idle_verification(SHARDS);
+    assert_eq!((compared, goodput.steps), (1, ROUNDS * u64::from(SHARDS)));
+    let (compared, _) = with_idle_verification(SHARDS + 1);
+    assert!(compared >= ROUNDS - 2, "{compared}");
 }

@@ -85,7 +85,7 @@ fn all_unleased_shards_go_into_one_command_and_are_leased_once() {
 }
 
 #[test]
-fn shards_of_a_dead_trainer_are_reassigned() {
+fn a_shard_of_a_dead_trainer_goes_to_the_first_trainer_that_is_idle() {
     let mut world = open_round(3, 5, 0.0);
     let actions = world.step(vec![]);
     let before = per_trainer(&shard_assignments(&actions));
@@ -101,10 +101,16 @@ fn shards_of_a_dead_trainer_are_reassigned() {
     row.mut_task().phase = Phase::PHASE_BACKOFF;
     row.not_before_ms = CLUSTER_MS + 1_000_000;
     world.task(row);
-    let leases = shard_assignments(&world.step(vec![]));
+    assert_eq!(shard_assignments(&world.step(vec![])), [], "both others are busy");
+    let finished = &before[&trainer_id(2)];
+    for shard in finished {
+        world.contribution(1, &contribution_row(5, *shard, 2, "node-2"));
+    }
+    let is_answered = |shard| shard == lost[0] || finished.contains(&shard);
+    let leases = shard_assignments(&grant(&mut world, 5, &actions, is_answered));
     assert_eq!(leases.len(), 1, "{leases:?}");
     assert_eq!(leases[0].1.shard, lost[1]);
-    assert_ne!(leases[0].1.task_id, trainer_id(1));
+    assert_eq!(leases[0].1.task_id, trainer_id(2));
 }
 
 #[test]
@@ -304,6 +310,12 @@ fn round_0_does_not_wait_for_ever() {
     assert_eq!(leased_at, Some(3_000));
 }
 
+/// Like `grant`, after an answer for shard 0 and a gradient for each other shard.
+fn answer_all(world: &mut World, actions: &[Action]) -> Vec<Action> {
+    (1..6).for_each(|shard| world.contribution(1, &contribution_row(5, shard, 0, "node-0")));
+    grant(world, 5, actions, |_| true)
+}
+
 fn refused_on(shard: u32, node_id: &str) -> raftgrid_proto::v1::ContributionRow {
     let mut row = contribution_row(5, shard, 0, node_id);
     row.digest.clear();
@@ -322,7 +334,7 @@ fn a_refused_shard_is_tried_on_another_node() {
     let mut world = open_round(2, 5, 0.0);
     let actions = world.step(vec![]);
     world.contribution(1, &refused_on(0, "node-0"));
-    let leases = shard_assignments(&grant(&mut world, 5, &actions, |shard| shard == 0));
+    let leases = shard_assignments(&answer_all(&mut world, &actions));
     assert_eq!(
         leases.iter().map(|(_, lease)| (lease.shard, lease.task_id.clone())).collect::<Vec<_>>(),
         [(0, trainer_id(1))]
@@ -341,7 +353,7 @@ fn with_deadlines_a_withdrawn_shard_can_return_to_the_only_trainer() {
         row.refused[0].outcome = outcome.into();
         row.refused[0].task_id = trainer_id(0);
         world.contribution(1, &row);
-        let again = shard_assignments(&grant(&mut world, 5, &actions, |shard| shard == 0));
+        let again = shard_assignments(&answer_all(&mut world, &actions));
         assert_eq!(again.len(), expected, "{outcome}");
     }
 }
@@ -354,7 +366,7 @@ fn stop_after_refusal(outcome: &str) -> (u64, JobPhase, String) {
     let mut refused = refused_on(0, "node-0");
     refused.refused[0].outcome = outcome.into();
     world.contribution(1, &refused);
-    grant(&mut world, 5, &actions, |shard| shard == 0);
+    answer_all(&mut world, &actions);
     let begun = world.now;
     let mut rejected = None;
     while rejected.is_none() && world.now < begun + 60_000 {
@@ -400,7 +412,10 @@ fn a_shard_on_an_unresponsive_node_goes_to_a_second_trainer_before_its_lease_end
     let mut world = open_round(3, 5, 0.0);
     let actions = world.step(vec![]);
     let lost = per_trainer(&shard_assignments(&actions))[&trainer_id(1)].clone();
-    grant(&mut world, 5, &actions, |_| false);
+    for shard in (0..6).filter(|shard| !lost.contains(shard)) {
+        world.contribution(1, &contribution_row(5, shard, 0, "node-0"));
+    }
+    grant(&mut world, 5, &actions, |shard| !lost.contains(&shard));
     let mut seconds = Vec::new();
     for _ in 0..3 {
         world.now += 500;
@@ -414,5 +429,5 @@ fn a_shard_on_an_unresponsive_node_goes_to_a_second_trainer_before_its_lease_end
     }
     let shards: Vec<u32> = seconds.iter().map(|(_, lease)| lease.shard).collect();
     assert_eq!(shards, lost, "each shard of the unresponsive trainer once, and no other");
-    assert!(seconds.iter().all(|(_, lease)| lease.verify && lease.task_id != trainer_id(1)));
+    assert!(seconds.iter().all(|(_, lease)| lease.is_backup && lease.task_id != trainer_id(1)));
 }

@@ -218,11 +218,12 @@ fn a_first_step_straggles_after_twice_the_time_of_the_others() {
     }
 }
 
-#[test]
-fn a_shard_whose_state_needs_a_replay_gets_the_time_for_it() {
+/// Trainer 1 has shard 0, whose last step took 1.9 s on trainer 0. Returns when it gets a backup.
+fn backup_at(replayed_rounds: u32, assigned_ms: u64, answered_ms: u64) -> u64 {
     let mut world = waiting_for(&job(), RoundPhase::ROUND_OPEN, TRAINERS);
     let mut last = contribution_row(ROUND, 0, 0, "node-0");
-    last.mut_description().replayed_rounds = 5;
+    last.mut_description().replayed_rounds = replayed_rounds;
+    last.mut_description().compute_ms = 1_900;
     world.contribution(1, &last);
     world.step(vec![]);
     world.assigned_round(1, &round_row(ROUND, RoundPhase::ROUND_COMMITTED), Vec::new());
@@ -230,8 +231,27 @@ fn a_shard_whose_state_needs_a_replay_gets_the_time_for_it() {
     job.mut_job().rounds_committed = ROUND + 1;
     world.job(&job);
     write_shards(&mut world, ROUND + 1, &ONE_MISSING);
+    let open = round_row(ROUND + 1, RoundPhase::ROUND_OPEN);
+    let rows = vec![
+        AssignmentRow {
+            assigned_at_ms: CLUSTER_MS + assigned_ms,
+            ..assignment(0, 1, false, false)
+        },
+        AssignmentRow { answered_at_ms: CLUSTER_MS + answered_ms, ..assignment(1, 1, false, true) },
+    ];
+    world.assigned_round(1, &RoundRow { opened_at_ms: CLUSTER_MS, accepted: 5, ..open }, rows);
     world.step(vec![]);
-    assert_eq!(next_assigned(&mut world), (14_000, vec![(0, 1, true)]));
+    let actions = run_until_assigned(&mut world, 60_000);
+    assert!(shard_assignments(&actions)[0].1.is_backup);
+    world.now - START
+}
+
+#[test]
+fn a_trainer_that_takes_over_gets_the_time_for_its_queue_and_for_a_replay() {
+    assert_eq!(backup_at(0, 0, 0), 4_000);
+    assert_eq!(backup_at(0, 0, 1_950), 5_750, "after its own shard");
+    assert_eq!(backup_at(0, 3_200, 1_950), 7_000, "after the loss was noticed");
+    assert_eq!(backup_at(5, 3_200, 1_950), 17_000);
 }
 
 #[test]

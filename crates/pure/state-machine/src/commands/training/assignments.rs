@@ -55,6 +55,9 @@ pub(crate) fn record_answer(
 ) -> Result<bool, Fault> {
     if let Some(mut held) = read::assignment(&machine.rows, job_sequence, round.round, attempt)? {
         let first = !std::mem::replace(&mut held.answered, true);
+        if first {
+            held.answered_at_ms = machine.now_ms();
+        }
         machine.put(Table::Assignment, keys::assignment(job_sequence, round.round, attempt), &held);
         return Ok(first);
     }

@@ -140,6 +140,7 @@ fn assign_one(
     }
     assignments.push(AssignmentRow {
         assignment: SingularPtrField::some(assignment.clone()),
+        assigned_at_ms: machine.now_ms(),
         ..AssignmentRow::default()
     });
     Ok(())

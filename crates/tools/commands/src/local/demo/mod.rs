@@ -168,7 +168,7 @@ fn training(script: &Path, rounds: u64, name: &str, workers: u32) -> Train {
         quorum: None,
         rules: RoundRules::default(),
         seed: 0,
-        verify: 0.01,
+        verify: None,
         private: false,
         aggregators: None,
         platform: None,
