@@ -36,6 +36,9 @@ class FakeWorkerd:
         self.last_phase = "JOB_COMPLETED"
         self.states = {}
         self.digests = {}
+        self.held = {}  # the bytes of states, by next round and shard
+        self.store_state = None  # function(bytes) that returns an artifact
+        self.is_new_machine_each_time = True
         self.row_total = 0
         self.cursors = {}
         self.ledger = {}
@@ -82,6 +85,8 @@ class FakeWorkerd:
 
     def Hello(self, request, context):
         self._enter("Hello", context)
+        if self.is_new_machine_each_time:
+            self.held.clear()
         return workerd_pb2.HelloResponse(
             job_id="job-1",
             task_id="task-1",
@@ -103,6 +108,28 @@ class FakeWorkerd:
     def ShouldStop(self, request, context):
         self._enter("ShouldStop", context)
         return workerd_pb2.ShouldStopResponse(stop=self.stop, reason="drained")
+
+    def KeepState(self, request_iterator, context):
+        """It uploads a state only if the trainer waits for it."""
+        self._enter("KeepState", context)
+        head, *parts = request_iterator
+        if any(part.location for part in parts):
+            refuse(context, grpc.StatusCode.UNIMPLEMENTED, types_pb2.REASON_FILE_NOT_READABLE, "")
+        self.held[head.id.next_round, head.id.shard] = b"".join(part.data for part in parts)
+        return workerd_pb2.KeepStateResponse()
+
+    def AwaitState(self, request, context):
+        self._enter("AwaitState", context)
+        newest = max(round for round, shard in self.held if shard == request.shard)
+        artifact = self.store_state(self.held[newest, request.shard])
+        self.states[newest - 1, request.shard] = (artifact, 0)
+        return workerd_pb2.AwaitStateResponse(artifact=artifact)
+
+    def GetState(self, request, context):
+        self._enter("GetState", context)
+        state = self.held.get((request.id.next_round, request.id.shard), b"")
+        data = state[request.offset : request.offset + CHUNK_BYTES_MAX]
+        return ml_pb2.StateChunk(total_bytes=len(state), data=data)
 
     def _collect(self, chunks):
         """Checks all chunks. Returns the first one and the file."""
@@ -162,6 +189,8 @@ class FakeWorkerd:
                     step.replay.extend(
                         self._step(earlier, shard) for earlier in range(version - replayed, version)
                     )
+                    if replayed:
+                        step.held_state.CopyFrom(ml_pb2.StateId(shard=shard, next_round=version))
                     answer.steps.append(step)
             return answer
 
@@ -225,7 +254,6 @@ class FakeWorkerd:
             if first.offered_digest != self.digests[first.round, first.shard]:
                 self.mismatches.append((first.round, first.shard))
                 return ml_pb2.Ack(outcome=ml_pb2.ACK_MISMATCH)
-            self.states[first.round, first.shard] = (first.shard_state_artifact, 0)
             return ml_pb2.Ack(success=True, outcome=ml_pb2.ACK_DUPLICATE)
         self.first_chunks.append(first)
         ack = self._accept(first, data)

@@ -174,7 +174,7 @@ class TrainerRun(Shard, TrainerCallback):
         is_renamed = os.path.relpath(args.output_dir, self._folder) != stored
         if not is_renamed or not self._is_in_output(stored):
             return args.output_dir
-        if self._rounds.is_replay:
+        if self._rounds.is_same_script:
             args.output_dir = stored
         return stored
 

@@ -259,7 +259,11 @@ class Rounds(Shard, Callback):
         come back under their old name."""
         assert self._rounds is not None and self._target is not None
         old = self._folder / os.path.relpath(stored, self._target["folder"])
-        if self._rounds.is_replay and self._is_in_output(old) and self._is_in_output(saver.dirpath):
+        if (
+            self._rounds.is_same_script
+            and self._is_in_output(old)
+            and self._is_in_output(saver.dirpath)
+        ):
             saver.dirpath = str(old)
 
     def on_train_start(self, trainer: Any, pl_module: Any) -> None:

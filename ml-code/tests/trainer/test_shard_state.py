@@ -4,7 +4,6 @@ import os
 import pickle
 import signal
 import threading
-from concurrent.futures import Future
 from types import SimpleNamespace
 
 import grpc
@@ -16,12 +15,14 @@ from fake_workerd import TOKEN, FakeWorkerd, fail
 
 import raftgrid
 from raftgrid import Outcome
+from raftgrid._client import artifacts
+from raftgrid._client.control_plane import client_from_environment
 from raftgrid._common import limits
 from raftgrid._generated.wire_limits import REPLAYED_ROUNDS_MAX
 from raftgrid._tensors.tensor_file import File
 from raftgrid._trainer import memory, workerd_backend
-from raftgrid._trainer.backend import StepInfo, StoredState
-from raftgrid._trainer.held_states import Held, HeldStates, _Upload
+from raftgrid._trainer.backend import StateId, StepInfo, StoredState
+from raftgrid._trainer.held_states import Held, HeldStates
 from raftgrid._trainer.snapshot import Snapshot
 
 ROUNDS = 5
@@ -39,6 +40,8 @@ def workerd(monkeypatch):
     monkeypatch.setenv("RAFTGRID_TASK_API", f"127.0.0.1:{workerd.port}")
     monkeypatch.setenv("RAFTGRID_TOKEN", TOKEN)
     monkeypatch.setenv("RAFTGRID_ENDPOINTS", replica.address)
+    client = client_from_environment()
+    workerd.store_state = lambda data: artifacts.put(client, "", File([data]), "shard-state")
     yield workerd
     workerd.halt()
     replica.server.stop(None)
@@ -46,9 +49,7 @@ def workerd(monkeypatch):
 
 @pytest.fixture
 def large(monkeypatch):
-    """All states are large, and no measured time starts an upload."""
     monkeypatch.setattr(limits, "SMALL_STATE_BYTES_MAX", 0)
-    monkeypatch.setattr(limits, "STATE_UPLOAD_SHARE", 0.0)
 
 
 def train(job, until=None, noise=0.0, at_the_end=lambda: None):
@@ -104,35 +105,35 @@ def test_new_processes_change_no_bit(workerd, monkeypatch, request, is_large, de
     assert workerd.models[-1] == local_model(monkeypatch)
 
 
-def test_a_large_state_is_stored_rarely_and_delays_a_gradient_only_at_the_limit(
-    workerd, large, monkeypatch
-):
-    workerd.rounds = 2 * REPLAYED_ROUNDS_MAX
-    put_state = workerd_backend.WorkerdBackend.put_state
-    uploads = []
-    push = workerd_backend.WorkerdBackend.push
-    may_upload = threading.Event()
+def test_a_new_process_replays_nothing_if_a_worker_has_the_state(workerd, large, monkeypatch):
+    workerd.is_new_machine_each_time = False
+    for until in [(1, 0), (3, 1), None]:
+        assert not train(raftgrid.init(), until)
+    assert workerd.models[-1] == local_model(monkeypatch)
 
-    def slowly(backend, file, shard):
-        uploads.append(shard)
-        assert may_upload.wait(60)
-        return put_state(backend, file, shard)
 
-    def push_and_note(backend, step, *rest):
-        result = push(backend, step, *rest)
-        if (step.round + 1, step.shard) == (REPLAYED_ROUNDS_MAX, 1):
-            may_upload.set()
-        return result
+def test_a_worker_that_cannot_open_the_files_of_a_state_gets_its_bytes(workerd):
+    backend = raftgrid.init()._backend
+    data = os.urandom(2 * limits.SMALL_STATE_BYTES_MAX + 1)
+    name = StateId(0, 1, b"digest")
+    backend.keep_state(name, Snapshot.copy_of(File([data])))
+    assert workerd.calls.count("KeepState") == 2 and bytes(backend.get_held_state(name)) == data
 
-    monkeypatch.setattr(limits, "STATE_CHUNK_PAUSE_S", 0.0)
-    monkeypatch.setattr(workerd_backend.WorkerdBackend, "put_state", slowly)
-    monkeypatch.setattr(workerd_backend.WorkerdBackend, "push", push_and_note)
+
+def test_a_large_state_delays_a_gradient_only_at_the_limit(workerd, large, monkeypatch):
+    workerd.rounds = REPLAYED_ROUNDS_MAX + 2
     assert not train(raftgrid.init(), until=(REPLAYED_ROUNDS_MAX + 1, 0))
     replayed = [first.replayed_rounds for first in workerd.first_chunks if first.shard == 0]
-    assert replayed == [*range(1, REPLAYED_ROUNDS_MAX + 1), REPLAYED_ROUNDS_MAX // 2 + 1]
-    assert uploads[:2] in ([0, 1], [1, 0]) and len(uploads) <= 3
-    assert len(train(raftgrid.init())) == SHARDS * replayed[-1]
+    assert replayed == [*range(1, REPLAYED_ROUNDS_MAX + 1), 1]
+    assert len(train(raftgrid.init())) == SHARDS
     assert workerd.models[-1] == local_model(monkeypatch, workerd.rounds)
+
+
+def test_a_replay_ends_when_the_job_no_longer_needs_its_step(workerd, large):
+    train(raftgrid.init(), until=(4, 0))
+    workerd.num_shards = 1
+    workerd.faults["GetModel"] = [lambda *_: setattr(workerd, "rounds", 4)]
+    assert len(train(raftgrid.init())) == 1
 
 
 def test_at_sigterm_the_states_are_stored_and_the_handler_of_the_script_runs(
@@ -233,49 +234,13 @@ def test_a_shard_that_has_missed_rounds_continues_without_an_old_model(
     assert "can't be replayed" in caplog.text and len(workerd.models) == ROUNDS + 1
 
 
-def named_state(first_replayed, is_stopping=False):
-    """Returns what the gradient of round 9 names, if the state after round 4 has just been
-    uploaded."""
-    states = HeldStates(SimpleNamespace(put_state=lambda *_: "after 9"), stores=True)
-    if is_stopping:
-        states.store_all()
-    uploaded = Future()
-    uploaded.set_result("after 4")
-    replay = [SimpleNamespace(round=round) for round in range(first_replayed, 9)]
-    step = StepInfo(
-        9, 0, 1, 0, 9, shard_state_artifact=f"after {first_replayed - 1}", replay=replay
-    )
-    state = Snapshot([b"state"])
-    return states.end_step(step, Held(state, upload=_Upload(4, uploaded)), state)
-
-
-def test_a_gradient_names_no_older_state_than_the_ledger_does(large):
-    assert named_state(first_replayed=2) == StoredState("after 4", 5)
-    assert named_state(first_replayed=7) == StoredState("after 6", 3)
-
-
 def test_a_step_after_sigterm_leaves_nothing_to_store(large):
-    assert named_state(first_replayed=2, is_stopping=True) == StoredState("after 9")
-
-
-@pytest.mark.parametrize("gradient_bytes, waits", [(2, True), (3, False)])
-def test_an_upload_waits_for_a_sync_unless_the_updates_are_larger_than_the_states(
-    large, gradient_bytes, waits
-):
-    states = HeldStates(SimpleNamespace(), stores=True)
+    states = HeldStates(SimpleNamespace(put_state=lambda *_: "after 9"))
+    states.store_all()
     state = Snapshot([b"state"])
-    replay = [SimpleNamespace(round=round) for round in range(4)]
-    step = StepInfo(round=4, shard=0, num_shards=2, seed=0, model_version=4, replay=replay)
-    before = Held(state, gradient_bytes=gradient_bytes, upload=_Upload(1, Future()))
-    states.begin_step(step, before)
-    states.end_step(step, before, state)
-    assert states._link_is_free.is_set() != waits
-
-
-def test_states_that_do_not_fit_are_stored_at_once_and_never_replayed(workerd, large, monkeypatch):
-    monkeypatch.setattr(limits, "HELD_STATES_BYTES_MAX", 1)
-    assert not train(raftgrid.init()) and workerd.store.offsets
-    assert workerd.models[-1] == local_model(monkeypatch)
+    assert states.for_gradient(StepInfo(9, 0, 1, 0, 9), Held(state), state) == StoredState(
+        "after 9"
+    )
 
 
 def test_snapshots_in_memory_and_in_files_can_be_joined_cut_and_pickled():

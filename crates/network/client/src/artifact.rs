@@ -28,6 +28,8 @@ pub struct Upload {
     pub versioned: bool,
     /// With `versioned`: how many versions to keep, or 0 for all.
     pub keep: u32,
+    /// The job with which it is deleted, or "" for none.
+    pub job_id: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,6 +55,7 @@ impl Client {
         head.set_kind(upload.kind.clone());
         head.set_versioned(upload.versioned);
         head.set_keep(upload.keep);
+        head.set_job_id(upload.job_id.clone());
         head.set_total_bytes(total_bytes);
         head.set_digest(digest.to_vec());
         head.set_request_id(request_id());

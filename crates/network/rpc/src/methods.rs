@@ -130,11 +130,19 @@ methods! {
         (SetResultRequest) -> SetResultResponse;
     SHOULD_STOP [OtherPort]: Unary "/raftgrid.v1.WorkerdService/ShouldStop"
         (ShouldStopRequest) -> ShouldStopResponse;
+    KEEP_STATE [OtherPort]: ClientStreaming "/raftgrid.v1.WorkerdService/KeepState"
+        (StatePart) -> KeepStateResponse;
+    AWAIT_STATE [OtherPort]: Unary "/raftgrid.v1.WorkerdService/AwaitState"
+        (AwaitStateRequest) -> AwaitStateResponse;
+    GET_STATE [OtherPort]: Unary "/raftgrid.v1.WorkerdService/GetState"
+        (GetStateRequest) -> StateChunk;
 
     GET_SLICE [OtherPort]: Unary "/raftgrid.v1.SliceService/GetSlice"
         (GetSliceRequest) -> SliceResponse;
     SUM_SLICE [OtherPort]: Unary "/raftgrid.v1.SliceService/SumSlice"
         (SumSliceRequest) -> SliceResponse;
+    GET_PEER_STATE [OtherPort]: Unary "/raftgrid.v1.SliceService/GetState"
+        (GetStateRequest) -> StateChunk;
 
     PUT_ARTIFACT [Write, audited]: ClientStreaming "/raftgrid.v1.ArtifactService/Put"
         (PutArtifactChunk) -> PutArtifactResponse;

@@ -2,6 +2,9 @@
 
 use crate::v1::ContributionRow;
 
+/// The kind of their artifacts.
+pub const SHARD_STATE_KIND: &str = "shard-state";
+
 /// A stored state, as one contribution sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredState<'a> {

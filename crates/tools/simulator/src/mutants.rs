@@ -98,6 +98,7 @@ pub const MUTANTS: &[Mutant] = &[
     ),
     mutant("history_ignores_quota", "a job pauses at its quota, and keeps its optional history"),
     mutant("pinned_shards_hold_slots", "two jobs with pinned shards wait for each other's slots"),
+    mutant("late_state_counts_as_newest", "a state that is stored late replaces the steps since"),
     mutant("watch_gap", "the controllers miss a change"),
     mutant(
         "replaced_version_read",

@@ -32,7 +32,7 @@ use crate::gradient_push::Push;
 use crate::rng::{Rng, hash_bytes};
 use crate::slice_ports::{Bytes, PortFault, SlicePorts};
 use crate::train_scenario::{Attempt, Payload, TrainScenario};
-use shard_state::ShardState;
+use shard_state::{HeldState, ShardState};
 
 /// How long the replica may hold a poll for shards.
 const POLL_WAIT_MS: u32 = 1_000;
@@ -67,6 +67,8 @@ enum Stage {
     /// Uploads the state that this push will name.
     StoreState(Box<Push>),
     Push(Box<Push>),
+    /// Adds the state after an earlier step to the ledger, as the worker does.
+    AddState(Box<HeldState>),
     /// Loads this model, and uploads the output.
     Output {
         version: u64,
@@ -81,6 +83,7 @@ pub struct Trainer {
     scenario: TrainScenario,
     attempt: Attempt,
     shard_state: ShardState,
+    held_state: Option<Box<HeldState>>,
     rng: Rng,
     stage: Stage,
     steps: VecDeque<ShardStep>,
@@ -136,6 +139,7 @@ impl Trainer {
         Self {
             attempt: Attempt { epoch: lease.epoch, arguments },
             shard_state: ShardState::default(),
+            held_state: None,
             holder: scenario.sums_on_workers.then(|| ports.open(scenario.shards, fault)),
             ports,
             unsliced_version: 0,
@@ -193,7 +197,9 @@ impl Trainer {
         if self.due_ms() > now_ms {
             return None;
         }
+        self.maybe_upload_held_state();
         let request = match &self.stage {
+            Stage::AddState(held) => self.add_state_request(held),
             Stage::Init => self.init(),
             Stage::Push(push) => self.push_request(push),
             Stage::StoreState(push) => self.store_state_request(push),
@@ -465,6 +471,10 @@ impl Trainer {
                 push.state_artifact = artifact_id.to_string();
                 self.stage = Stage::Push(push);
             }
+            Stage::AddState(mut held) => {
+                held.push.state_artifact = artifact_id.to_string();
+                self.stage = Stage::AddState(held);
+            }
             Stage::Output { is_torn, .. } => self.output_stored(artifact_id, is_torn),
             Stage::Init | Stage::Fetch | Stage::Push(_) => unreachable!("these get an Ack"),
         }
@@ -512,7 +522,7 @@ impl Trainer {
             return;
         }
         match std::mem::replace(&mut self.stage, Stage::Fetch) {
-            Stage::Fetch | Stage::StoreState(_) | Stage::Output { .. } => {}
+            Stage::Fetch | Stage::StoreState(_) | Stage::AddState(_) | Stage::Output { .. } => {}
             Stage::Init => self.model_acked(ack, checks),
             Stage::Push(push) => self.push_acked(now_ms, &push, ack, checks),
         }
@@ -542,6 +552,10 @@ impl Trainer {
         let what = || format!("round {} shard {} of {}", push.round, push.shard, push.job);
         if self.steps.len() == 1 {
             self.steps.extend(ack.get_next().steps.iter().cloned());
+        }
+        let is_in_ledger = ack.success || ack.outcome == AckOutcome::ACK_OFFERED;
+        if is_in_ledger && !ack.is_repetition {
+            self.hold_state(push);
         }
         match (push.payload, ack.outcome) {
             (Payload::Correct, _) if ack.success => return self.after_success(push, true),

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use grpcio::Environment;
 use raftgrid_client::{Client, ClientConfig, ClientError, Upload};
 use raftgrid_proto::checkpoints::CHUNK_KIND;
+use raftgrid_proto::shard_states::SHARD_STATE_KIND;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::*;
 use raftgrid_worker::control_plane::ModelSink;
@@ -30,6 +31,9 @@ pub(crate) struct GrpcControlPlane {
     transfers: Client,
     /// For logs, whose transfers have a short timeout.
     logs: Client,
+    /// For the states of shards, which any replica can take.
+    states: Client,
+    has_chosen_replica: std::sync::Once,
     /// `None` if the worker has no token, and in the plane of an attempt.
     enrolment: Option<Enrolment>,
     /// `None` without gossip, and in the plane of an attempt.
@@ -58,13 +62,15 @@ impl GrpcControlPlane {
             calls: client()?,
             transfers: client()?,
             logs,
+            states: client()?,
+            has_chosen_replica: std::sync::Once::new(),
             enrolment,
             discovery,
         })
     }
 
-    fn clients(&self) -> [&Client; 4] {
-        [&self.heartbeats, &self.calls, &self.transfers, &self.logs]
+    fn clients(&self) -> [&Client; 5] {
+        [&self.heartbeats, &self.calls, &self.transfers, &self.logs, &self.states]
     }
 
     /// Returns the client for the small calls that the worker makes in its own name.
@@ -106,7 +112,7 @@ impl ControlPlane for GrpcControlPlane {
 
     fn for_attempt(&self, lease: &LeaseId) -> Option<Arc<dyn ControlPlane>> {
         let token = self.enrolment.as_ref()?.task_token(lease);
-        let [heartbeats, calls, transfers, logs] =
+        let [heartbeats, calls, transfers, logs, states] =
             self.clients().map(|client| client.with_token(token.clone()));
         let link = LeaderLink::default();
         Some(Arc::new(Self {
@@ -115,6 +121,8 @@ impl ControlPlane for GrpcControlPlane {
             calls,
             transfers,
             logs,
+            states,
+            has_chosen_replica: std::sync::Once::new(),
             enrolment: None,
             discovery: None,
         }))
@@ -332,8 +340,13 @@ impl ControlPlane for GrpcControlPlane {
         name: &str,
         body: &mut dyn ReadSeek,
     ) -> Result<String, ControlPlaneError> {
-        let upload =
-            Upload { name: name.to_owned(), kind: "output".to_owned(), versioned: true, keep: 1 };
+        let upload = Upload {
+            name: name.to_owned(),
+            kind: "output".to_owned(),
+            versioned: true,
+            keep: 1,
+            ..Upload::default()
+        };
         let mut response = self
             .transfers
             .put_artifact(&upload, &mut &mut *body, &mut |_, _| {})
@@ -346,6 +359,30 @@ impl ControlPlane for GrpcControlPlane {
             Upload { name: name.to_owned(), kind: CHUNK_KIND.to_owned(), ..Upload::default() };
         let mut source = std::io::Cursor::new(bytes);
         let stored = self.transfers.put_artifact(&upload, &mut source, &mut |_, _| {});
+        Ok(stored.map_err(control_plane_error)?.artifact_id)
+    }
+
+    fn put_state(
+        &self,
+        job_id: &str,
+        shard: u32,
+        body: &mut dyn ReadSeek,
+        between_chunks: &dyn Fn(),
+    ) -> Result<String, ControlPlaneError> {
+        // The shards spread their states over the links of all replicas.
+        self.states.learn(&self.calls.endpoints());
+        self.has_chosen_replica.call_once(|| {
+            let endpoints = self.states.endpoints();
+            self.states.switch_to(&endpoints[shard as usize % endpoints.len()]);
+        });
+        let kind = SHARD_STATE_KIND.to_owned();
+        let upload = Upload { kind, job_id: job_id.to_owned(), ..Upload::default() };
+        let mut progress = |sent, total| {
+            if sent < total {
+                between_chunks();
+            }
+        };
+        let stored = self.states.put_artifact(&upload, &mut &mut *body, &mut progress);
         Ok(stored.map_err(control_plane_error)?.artifact_id)
     }
 

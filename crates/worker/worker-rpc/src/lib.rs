@@ -22,6 +22,7 @@ mod service;
 mod slice_port;
 pub mod slices;
 mod spool;
+mod state_service;
 mod upload;
 
 pub use access::{Access, AccessOptions, IDENTITY_FILE};

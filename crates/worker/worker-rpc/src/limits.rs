@@ -30,3 +30,8 @@ pub const ATTEMPT_EXTRA: Duration = Duration::from_secs(3);
 pub const HINT_TIMEOUT: Duration = Duration::from_secs(2);
 
 const _: () = assert!(SHARD_WAIT_MS_MAX >= 1_000);
+
+/// Longest wait of one call for the upload of a state.
+pub const STATE_WAIT: Duration = Duration::from_secs(2);
+/// Time for another worker to send one chunk of a state.
+pub const STATE_CHUNK_TIMEOUT: Duration = Duration::from_secs(15);

@@ -33,6 +33,7 @@ use crate::retry::{Caller, retry_until_fenced, stale};
 use crate::slice_port::SliceServer;
 use crate::slices::TOKEN_KEY;
 use crate::spool::Spools;
+use crate::state_service::StateService;
 use crate::upload::{Body, Received, SharedBody, UploadChunk, receive_file, receive_stream};
 
 /// The metadata key for sealed files, which replace the bytes of a stream (see
@@ -40,6 +41,9 @@ use crate::upload::{Body, Received, SharedBody, UploadChunk, receive_file, recei
 /// such a file, and the response may name one. With a gradient, it names the file that contains the
 /// gradient.
 const FILE_KEY: &str = "raftgrid-file";
+
+type StateCall<Req, Resp> =
+    fn(&StateService, &Arc<TaskContext>, &mut RequestStream<Req>) -> Result<Resp, RpcStatus>;
 
 /// What the task API needs from the worker.
 #[derive(Clone)]
@@ -59,6 +63,7 @@ struct TaskApi {
     acks: Arc<Acks>,
     spools: Spools,
     calls: Calls,
+    states: Arc<StateService>,
 }
 
 /// The running task API. Dropping it ends all calls.
@@ -74,7 +79,15 @@ impl TaskApiServer {
             address: folder.display().to_string(),
             cause: cause.to_string(),
         };
+        let states = Arc::new(StateService {
+            control_plane: parts.control_plane.clone(),
+            port: parts.slices.clone(),
+            others: Default::default(),
+            folder: folder.join("spool"),
+            logger: parts.logger.clone(),
+        });
         let api = TaskApi {
+            states,
             parts,
             acks: Arc::new(Acks::open(folder).map_err(io_error)?),
             spools: Spools::new(folder.join("spool")).map_err(io_error)?,
@@ -120,7 +133,31 @@ impl TaskApi {
             .client_streaming(&INIT_MODEL, move |ctx, stream, sink| {
                 init.receive_upload(ctx, stream, sink, Self::send_first_model)
             })
+            .client_streaming(&KEEP_STATE, api().for_states(StateService::keep))
+            .client_streaming(&AWAIT_STATE, api().for_states(StateService::await_upload))
+            .client_streaming(&GET_STATE, api().for_states(StateService::get))
             .build()
+    }
+
+    /// Returns a handler that runs `answer` on a thread of its own.
+    fn for_states<Req: Send + 'static, Resp: Send + 'static>(
+        self,
+        answer: StateCall<Req, Resp>,
+    ) -> impl FnMut(RpcContext<'_>, RequestStream<Req>, ClientStreamingSink<Resp>) + Clone {
+        move |ctx, mut stream, sink| {
+            let caller = self.live_caller(&ctx);
+            let states = self.states.clone();
+            self.calls.spawn(lease_of(&caller), move || {
+                // Dropping the stream before the answer would cancel the call.
+                let response = caller.and_then(|it| answer(&states, &it.task, &mut stream));
+                let sent = match response {
+                    Ok(response) => sink.success(response),
+                    Err(status) => sink.fail(status),
+                };
+                // This fails only if the caller has ended the call.
+                let _ = block_on(sent);
+            });
+        }
     }
 
     /// Returns the caller that the call's token identifies.
@@ -214,6 +251,7 @@ impl TaskApi {
                 request.set_wait_ms(request.get_wait_ms().min(SHARD_WAIT_MS_MAX));
                 let response = api.wait_for_steps(&caller, request)?;
                 note_steps(&caller.task, &response);
+                api.states.note_steps(&caller.task, &response);
                 Ok(response)
             });
             let sent = match answer {
@@ -269,6 +307,7 @@ impl TaskApi {
                     let id = ModelId::resolve(&caller.task, version, control_plane.as_ref())?;
                     parts.models.get(&caller.task, &id, control_plane.as_ref())
                 })
+                .inspect(|_| api.states.note_model(&caller.task))
                 .map(|model| (model, request.get_offset()))
             });
             // This fails only if the caller has ended the call.
@@ -300,6 +339,7 @@ impl TaskApi {
                 };
                 let ack = send(&api, &caller, received)?;
                 note_steps(&caller.task, ack.get_next());
+                api.states.note_steps(&caller.task, ack.get_next());
                 Ok(ack)
             });
             let sent = match answer {
@@ -347,6 +387,7 @@ impl TaskApi {
             head.clear_digest();
             return send(&head);
         }
+        self.states.note_gradient(&caller.task, &mut head);
         let mut ack = match self.offer(caller, &head, &file)? {
             Some(ack) => ack,
             None => send(&head)?,
@@ -390,7 +431,7 @@ impl TaskApi {
             return Ok(None);
         }
         reach(Point::GradientHeld);
-        let cause = match parts.slices.port_of(holder) {
+        let cause = match parts.slices.port_with(&holder.token) {
             Ok(port) => {
                 let mut offer =
                     GradientChunk { holder: Some(port).into(), total_bytes: 0, ..head.clone() };

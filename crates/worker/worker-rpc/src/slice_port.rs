@@ -8,17 +8,18 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::channel::oneshot;
-use grpcio::{ClientStreamingSink, RequestStream, RpcContext, RpcStatusCode, Server};
+use grpcio::{ClientStreamingSink, RequestStream, RpcContext, RpcStatus, RpcStatusCode, Server};
 use parking_lot::Mutex;
 use raftgrid_aggregation::slices::{SliceCall, SliceClient};
-use raftgrid_proto::v1::{SlicePort, SliceResponse};
-use raftgrid_rpc::methods::{GET_SLICE, SUM_SLICE};
+use raftgrid_proto::v1::{GetStateRequest, SlicePort, SliceResponse, StateChunk};
+use raftgrid_rpc::methods::{GET_PEER_STATE, GET_SLICE, SUM_SLICE};
 use raftgrid_rpc::request::answer_single;
 use raftgrid_rpc::route::local_ip_for_any;
 use raftgrid_rpc::serve::{Handlers, ListenError};
 use raftgrid_rpc::status::status;
 use raftgrid_worker::TaskTable;
 use raftgrid_worker::holder::Holder;
+use raftgrid_worker::states::{Keeper, Keepers};
 
 use crate::slices::{TOKEN_KEY, listen};
 
@@ -26,6 +27,7 @@ use crate::slices::{TOKEN_KEY, listen};
 struct SliceService {
     table: Arc<TaskTable>,
     others: Arc<dyn SliceClient>,
+    keepers: Arc<Keepers>,
 }
 
 impl SliceService {
@@ -35,12 +37,8 @@ impl SliceService {
         call: (RequestStream<Req>, ClientStreamingSink<SliceResponse>),
         to_call: fn(Req) -> SliceCall,
     ) {
-        let token =
-            ctx.request_headers().iter().find(|(key, _)| *key == TOKEN_KEY).map(|(_, token)| token);
-        let holder = token.and_then(|token| self.table.holder(token));
-        let holder = holder.ok_or_else(|| {
-            status(RpcStatusCode::UNAUTHENTICATED, "no running attempt has this token")
-        });
+        let holder = token_of(&ctx).and_then(|token| self.table.holder(token));
+        let holder = holder.ok_or_else(unknown_token);
         let others = self.others.clone();
         let serve = move |holder: Arc<Holder>, request| {
             let (sender, answer) = oneshot::channel();
@@ -60,6 +58,27 @@ impl SliceService {
         };
         ctx.spawn(answer_single(holder, call, serve).map(drop));
     }
+
+    fn serve_state(
+        &self,
+        ctx: RpcContext<'_>,
+        call: (RequestStream<GetStateRequest>, ClientStreamingSink<StateChunk>),
+    ) {
+        let keeper = token_of(&ctx).and_then(|token| self.keepers.by_token(token));
+        let serve = |keeper: Arc<Keeper>, request| async move {
+            let chunk = keeper.read(&request);
+            chunk.map_err(|error| status(RpcStatusCode::UNAVAILABLE, error.to_string()))
+        };
+        ctx.spawn(answer_single(keeper.ok_or_else(unknown_token), call, serve).map(drop));
+    }
+}
+
+fn token_of<'a>(ctx: &'a RpcContext<'_>) -> Option<&'a [u8]> {
+    ctx.request_headers().iter().find(|(key, _)| *key == TOKEN_KEY).map(|(_, token)| token)
+}
+
+fn unknown_token() -> RpcStatus {
+    status(RpcStatusCode::UNAUTHENTICATED, "no running attempt has this token")
 }
 
 pub struct SliceServer {
@@ -79,17 +98,23 @@ impl SliceServer {
         table: Arc<TaskTable>,
         others: Arc<dyn SliceClient>,
     ) -> Self {
-        Self { service: SliceService { table, others }, address, endpoints, open: Mutex::default() }
+        let service = SliceService { table, others, keepers: Arc::default() };
+        Self { service, address, endpoints, open: Mutex::default() }
     }
 
-    /// Returns how others reach this holder. Opens the port if it is closed.
-    pub(crate) fn port_of(&self, holder: &Holder) -> Result<SlicePort, ListenError> {
+    /// Returns the keepers whose states it serves.
+    pub(crate) fn keepers(&self) -> &Arc<Keepers> {
+        &self.service.keepers
+    }
+
+    /// Returns how others reach the holder or keeper with this token. Opens the port if necessary.
+    pub(crate) fn port_with(&self, token: &str) -> Result<SlicePort, ListenError> {
         let mut open = self.open.lock();
         let (_, port) = match &*open {
             Some(open) => open,
             None => open.insert(self.listen()?),
         };
-        Ok(SlicePort { token: holder.token.clone(), ..port.clone() })
+        Ok(SlicePort { token: token.to_owned(), ..port.clone() })
     }
 
     fn listen(&self) -> Result<(Server, SlicePort), ListenError> {
@@ -102,7 +127,11 @@ impl SliceServer {
         }
         let get = self.service.clone();
         let sum = self.service.clone();
+        let states = self.service.clone();
         let handlers = Handlers::new()
+            .client_streaming(&GET_PEER_STATE, move |ctx, stream, sink| {
+                states.serve_state(ctx, (stream, sink))
+            })
             .client_streaming(&GET_SLICE, move |ctx, stream, sink| {
                 get.serve(ctx, (stream, sink), SliceCall::Get)
             })
@@ -167,7 +196,7 @@ mod tests {
         };
         let other = server();
         let server = server();
-        let port = server.port_of(&holder).expect("a port is free");
+        let port = server.port_with(&holder.token).expect("a port is free");
         assert!(port.address.starts_with("127.0.0.1:"), "{}", port.address);
         let fetch = |port: SlicePort| -> Result<Vec<u8>, SliceError> {
             let (sender, answer) = std::sync::mpsc::channel();
@@ -185,7 +214,7 @@ mod tests {
         for token in ["", "secre", "of the process"] {
             assert_eq!(fetch(SlicePort { token: token.to_owned(), ..port.clone() }), refused);
         }
-        let certificate = other.port_of(&holder).expect("a port is free").certificate;
+        let certificate = other.port_with(&holder.token).expect("a port is free").certificate;
         assert!(fetch(SlicePort { certificate, ..port.clone() }).is_err());
         assert!(fetch(SlicePort { address: "unix:/run/x".to_owned(), ..port.clone() }).is_err());
         table.remove(&task.lease());

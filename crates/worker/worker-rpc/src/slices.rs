@@ -16,11 +16,13 @@ use raftgrid_aggregation::slices::{SliceCall, SliceCallback, SliceClient, SliceE
 use raftgrid_base::panics::contained;
 use raftgrid_grpc::port::open;
 use raftgrid_proto::limits::SLICE_MESSAGE_BYTES_MAX;
-use raftgrid_proto::v1::SlicePort;
+use raftgrid_proto::v1::{GetStateRequest, SlicePort, StateChunk};
 use raftgrid_rpc::channel::{environment, options, slow_link_options};
-use raftgrid_rpc::methods::{GET_SLICE, SUM_SLICE};
+use raftgrid_rpc::methods::{GET_PEER_STATE, GET_SLICE, SUM_SLICE};
 use raftgrid_rpc::serve::{BUFFER_BYTES_MAX, ListenError, STREAMS_PER_CONNECTION_MAX, limits};
 use raftgrid_rpc::tls::{Trust, api_name};
+
+use crate::limits::STATE_CHUNK_TIMEOUT;
 
 /// The metadata key of the token.
 pub const TOKEN_KEY: &str = "raftgrid-token";
@@ -58,6 +60,19 @@ pub struct GrpcSliceClient {
 }
 
 impl GrpcSliceClient {
+    /// Fetches a part of a shard's state. Blocks.
+    pub(crate) fn get_state(
+        &self,
+        port: &SlicePort,
+        request: &GetStateRequest,
+    ) -> Result<StateChunk, SliceError> {
+        let option = call_option(port, STATE_CHUNK_TIMEOUT)?;
+        let client = self.connection(port)?;
+        let answer = client.unary_call_async(&GET_PEER_STATE.method, request, option);
+        let answer = futures::executor::block_on(contained(answer.map_err(cause)?));
+        answer.ok_or_else(|| unavailable("the answer has no message"))?.map_err(cause)
+    }
+
     fn connection(&self, port: &SlicePort) -> Result<Client, SliceError> {
         let mut connections = self.connections.lock();
         let known = connections
@@ -73,6 +88,14 @@ impl GrpcSliceClient {
         }
         Ok(client)
     }
+}
+
+fn call_option(port: &SlicePort, timeout: Duration) -> Result<CallOption, SliceError> {
+    let mut metadata = MetadataBuilder::with_capacity(1);
+    metadata
+        .add_str(TOKEN_KEY, &port.token)
+        .map_err(|_| unavailable("the token is not printable"))?;
+    Ok(CallOption::default().timeout(timeout).headers(metadata.build()))
 }
 
 /// A trainer names the port, so only an IP address is allowed, and none of gRPC's other targets.
@@ -91,11 +114,7 @@ fn connect(port: &SlicePort) -> Result<Client, SliceError> {
 impl SliceClient for GrpcSliceClient {
     fn call(&self, port: &SlicePort, call: SliceCall, done: SliceCallback) {
         let started = self.connection(port).and_then(|client| {
-            let mut metadata = MetadataBuilder::with_capacity(1);
-            metadata
-                .add_str(TOKEN_KEY, &port.token)
-                .map_err(|_| unavailable("the token is not printable"))?;
-            let option = CallOption::default().timeout(CALL_TIMEOUT).headers(metadata.build());
+            let option = call_option(port, CALL_TIMEOUT)?;
             let answer = match &call {
                 SliceCall::Get(request) => {
                     client.unary_call_async(&GET_SLICE.method, request, option)

@@ -73,6 +73,7 @@ upload_chunk!(
     |chunk: &mut GradientChunk, task: &TaskContext| {
         chunk.set_worker_id(task.node_id.clone());
         chunk.clear_holder();
+        chunk.clear_state_holder();
     }
 );
 upload_chunk!(InitModelChunk, None, |chunk: &mut InitModelChunk, _| chunk.clear_offered_digest());
@@ -128,7 +129,7 @@ impl Source for SharedBody {
     }
 }
 
-fn broken(error: grpcio::Error) -> RpcStatus {
+pub(crate) fn broken(error: grpcio::Error) -> RpcStatus {
     status(RpcStatusCode::CANCELLED, format!("the stream broke: {error}"))
 }
 

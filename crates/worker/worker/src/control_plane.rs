@@ -200,6 +200,17 @@ pub trait ControlPlane: Send + Sync {
     fn put_chunk(&self, _name: &str, _bytes: &[u8]) -> Result<String, ControlPlaneError> {
         Err(no_checkpoints())
     }
+    /// Stores the state of a shard, and returns its artifact id once it is durable. The upload
+    /// waits for `between_chunks`.
+    fn put_state(
+        &self,
+        _job_id: &str,
+        _shard: u32,
+        _body: &mut dyn ReadSeek,
+        _between_chunks: &dyn Fn(),
+    ) -> Result<String, ControlPlaneError> {
+        Err(ControlPlaneError::Unimplemented("this control plane stores no states".to_owned()))
+    }
     /// Sets a replicated key.
     fn put_key(&self, _request: AddRequest) -> Result<(), ControlPlaneError> {
         Err(no_checkpoints())

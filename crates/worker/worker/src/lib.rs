@@ -48,6 +48,7 @@ mod random;
 pub mod runtime;
 pub mod settings;
 mod shared;
+pub mod states;
 pub mod table;
 pub mod update_slices;
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use raftgrid_proto::limits::REPLAYED_ROUNDS_MAX;
-use raftgrid_proto::v1::Optimizer;
+use raftgrid_proto::v1::{Optimizer, SlicePort};
 use sha2::{Digest, Sha256};
 
 use crate::executor::LeaseId;
@@ -59,6 +59,8 @@ pub struct TaskContext {
     stop: Mutex<Option<String>>,
     result: Mutex<Option<String>>,
     model_digests: Mutex<BTreeMap<u64, Vec<u8>>>,
+    /// The workers that hold the states of its newest steps, by the epochs of these states.
+    pub state_holders: Mutex<BTreeMap<u64, SlicePort>>,
 }
 
 impl std::ops::Deref for TaskContext {

@@ -77,17 +77,10 @@ STAGING_BYTES = 64 << 20
 """Pinned memory for copies between a GPU and the host. A multiple of 64."""
 ROWS_MAX = 1 << 62
 """Rows of an epoch."""
-HELD_STATES_BYTES_MAX = 64 << 30
-"""Bytes of shard states that a trainer keeps in temporary files. The newest state may be larger."""
 SMALL_STATE_BYTES_MAX = 1 << 20
 """A shard's state up to this size stays in memory, and is stored before each of its gradients."""
-STATE_UPLOAD_SHARE = 0.1
-"""Share of the time of a shard's steps during which its state may be uploaded."""
-STATE_BYTES_PER_S_GUESS = 10e6
-"""Speed of the upload of a state, until one was measured."""
-STATE_CHUNK_PAUSE_S = 5.0
-"""How long each chunk of a state waits during a sync. A replica ends an upload that is silent for
-30 s."""
+STATE_COPY_WAIT_S = 2.0
+"""How long a trainer waits for a state that another one is still copying. Then it replays."""
 COMMIT_POLL_S = 0.1
 """How often a trainer that must stop asks whether the round of its last gradient is committed."""
 PROGRESS_AFTER_S = 3.0

@@ -77,7 +77,7 @@ class ModelChunk(_message.Message):
     def __init__(self, chunk_id: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., version: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., optimizer: _Optional[_Union[Optimizer, _Mapping]] = ..., model_digest: _Optional[bytes] = ..., model_blake3: _Optional[bytes] = ...) -> None: ...
 
 class GradientChunk(_message.Message):
-    __slots__ = ("job_id", "worker_id", "data", "round", "shard", "task_id", "lease_epoch", "offset", "crc32c", "total_bytes", "digest", "weight", "metrics_json", "shard_state_artifact", "platform_fingerprint", "no_data", "rows", "replayed_rounds", "compute_ms", "offered_digest", "holder", "sync_message", "sketch", "skipped", "repeated_ms")
+    __slots__ = ("job_id", "worker_id", "data", "round", "shard", "task_id", "lease_epoch", "offset", "crc32c", "total_bytes", "digest", "weight", "metrics_json", "shard_state_artifact", "platform_fingerprint", "no_data", "rows", "replayed_rounds", "compute_ms", "offered_digest", "holder", "sync_message", "sketch", "skipped", "repeated_ms", "state_holder", "is_final_state")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     WORKER_ID_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
@@ -103,6 +103,8 @@ class GradientChunk(_message.Message):
     SKETCH_FIELD_NUMBER: _ClassVar[int]
     SKIPPED_FIELD_NUMBER: _ClassVar[int]
     REPEATED_MS_FIELD_NUMBER: _ClassVar[int]
+    STATE_HOLDER_FIELD_NUMBER: _ClassVar[int]
+    IS_FINAL_STATE_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     worker_id: str
     data: bytes
@@ -128,7 +130,9 @@ class GradientChunk(_message.Message):
     sketch: bytes
     skipped: bool
     repeated_ms: int
-    def __init__(self, job_id: _Optional[str] = ..., worker_id: _Optional[str] = ..., data: _Optional[bytes] = ..., round: _Optional[int] = ..., shard: _Optional[int] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., weight: _Optional[float] = ..., metrics_json: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ..., no_data: bool = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., replayed_rounds: _Optional[int] = ..., compute_ms: _Optional[int] = ..., offered_digest: _Optional[bytes] = ..., holder: _Optional[_Union[SlicePort, _Mapping]] = ..., sync_message: _Optional[bytes] = ..., sketch: _Optional[bytes] = ..., skipped: bool = ..., repeated_ms: _Optional[int] = ...) -> None: ...
+    state_holder: SlicePort
+    is_final_state: bool
+    def __init__(self, job_id: _Optional[str] = ..., worker_id: _Optional[str] = ..., data: _Optional[bytes] = ..., round: _Optional[int] = ..., shard: _Optional[int] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., weight: _Optional[float] = ..., metrics_json: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ..., no_data: bool = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., replayed_rounds: _Optional[int] = ..., compute_ms: _Optional[int] = ..., offered_digest: _Optional[bytes] = ..., holder: _Optional[_Union[SlicePort, _Mapping]] = ..., sync_message: _Optional[bytes] = ..., sketch: _Optional[bytes] = ..., skipped: bool = ..., repeated_ms: _Optional[int] = ..., state_holder: _Optional[_Union[SlicePort, _Mapping]] = ..., is_final_state: bool = ...) -> None: ...
 
 class SlicePort(_message.Message):
     __slots__ = ("address", "certificate", "token")
@@ -141,7 +145,7 @@ class SlicePort(_message.Message):
     def __init__(self, address: _Optional[str] = ..., certificate: _Optional[str] = ..., token: _Optional[str] = ...) -> None: ...
 
 class Ack(_message.Message):
-    __slots__ = ("success", "outcome", "reason", "position", "resume_offset", "failure", "next", "digest", "ledger_head")
+    __slots__ = ("success", "outcome", "reason", "position", "resume_offset", "failure", "next", "digest", "ledger_head", "is_repetition")
     SUCCESS_FIELD_NUMBER: _ClassVar[int]
     OUTCOME_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
@@ -151,6 +155,7 @@ class Ack(_message.Message):
     NEXT_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
     LEDGER_HEAD_FIELD_NUMBER: _ClassVar[int]
+    IS_REPETITION_FIELD_NUMBER: _ClassVar[int]
     success: bool
     outcome: AckOutcome
     reason: str
@@ -160,7 +165,8 @@ class Ack(_message.Message):
     next: NextShardsResponse
     digest: bytes
     ledger_head: LedgerHead
-    def __init__(self, success: bool = ..., outcome: _Optional[_Union[AckOutcome, str]] = ..., reason: _Optional[str] = ..., position: _Optional[int] = ..., resume_offset: _Optional[int] = ..., failure: _Optional[_Union[_types_pb2.FailureReason, str]] = ..., next: _Optional[_Union[NextShardsResponse, _Mapping]] = ..., digest: _Optional[bytes] = ..., ledger_head: _Optional[_Union[LedgerHead, _Mapping]] = ...) -> None: ...
+    is_repetition: bool
+    def __init__(self, success: bool = ..., outcome: _Optional[_Union[AckOutcome, str]] = ..., reason: _Optional[str] = ..., position: _Optional[int] = ..., resume_offset: _Optional[int] = ..., failure: _Optional[_Union[_types_pb2.FailureReason, str]] = ..., next: _Optional[_Union[NextShardsResponse, _Mapping]] = ..., digest: _Optional[bytes] = ..., ledger_head: _Optional[_Union[LedgerHead, _Mapping]] = ..., is_repetition: bool = ...) -> None: ...
 
 class LedgerHead(_message.Message):
     __slots__ = ("job_created_at_ms", "rounds", "hash")
@@ -253,7 +259,7 @@ class InitModelChunk(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., optimizer: _Optional[_Union[Optimizer, _Mapping]] = ..., platform_fingerprint: _Optional[bytes] = ..., combine: _Optional[_Union[Combine, _Mapping]] = ..., pins_shards: bool = ..., offered_digest: _Optional[bytes] = ...) -> None: ...
 
 class ShardStep(_message.Message):
-    __slots__ = ("round", "shard", "num_shards", "seed", "model_digest", "shard_state_artifact", "rows", "previous_digest", "previous_round", "replay", "gradient_digest", "sync_messages")
+    __slots__ = ("round", "shard", "num_shards", "seed", "model_digest", "shard_state_artifact", "rows", "previous_digest", "previous_round", "replay", "gradient_digest", "sync_messages", "has_moved", "has_same_program", "held_state", "state_holder")
     ROUND_FIELD_NUMBER: _ClassVar[int]
     SHARD_FIELD_NUMBER: _ClassVar[int]
     NUM_SHARDS_FIELD_NUMBER: _ClassVar[int]
@@ -266,6 +272,10 @@ class ShardStep(_message.Message):
     REPLAY_FIELD_NUMBER: _ClassVar[int]
     GRADIENT_DIGEST_FIELD_NUMBER: _ClassVar[int]
     SYNC_MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    HAS_MOVED_FIELD_NUMBER: _ClassVar[int]
+    HAS_SAME_PROGRAM_FIELD_NUMBER: _ClassVar[int]
+    HELD_STATE_FIELD_NUMBER: _ClassVar[int]
+    STATE_HOLDER_FIELD_NUMBER: _ClassVar[int]
     round: int
     shard: int
     num_shards: int
@@ -278,7 +288,41 @@ class ShardStep(_message.Message):
     replay: _containers.RepeatedCompositeFieldContainer[ShardStep]
     gradient_digest: bytes
     sync_messages: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, round: _Optional[int] = ..., shard: _Optional[int] = ..., num_shards: _Optional[int] = ..., seed: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., previous_digest: _Optional[bytes] = ..., previous_round: _Optional[int] = ..., replay: _Optional[_Iterable[_Union[ShardStep, _Mapping]]] = ..., gradient_digest: _Optional[bytes] = ..., sync_messages: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    has_moved: bool
+    has_same_program: bool
+    held_state: StateId
+    state_holder: SlicePort
+    def __init__(self, round: _Optional[int] = ..., shard: _Optional[int] = ..., num_shards: _Optional[int] = ..., seed: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., previous_digest: _Optional[bytes] = ..., previous_round: _Optional[int] = ..., replay: _Optional[_Iterable[_Union[ShardStep, _Mapping]]] = ..., gradient_digest: _Optional[bytes] = ..., sync_messages: _Optional[_Iterable[bytes]] = ..., has_moved: bool = ..., has_same_program: bool = ..., held_state: _Optional[_Union[StateId, _Mapping]] = ..., state_holder: _Optional[_Union[SlicePort, _Mapping]] = ...) -> None: ...
+
+class StateId(_message.Message):
+    __slots__ = ("shard", "next_round", "digest", "epoch")
+    SHARD_FIELD_NUMBER: _ClassVar[int]
+    NEXT_ROUND_FIELD_NUMBER: _ClassVar[int]
+    DIGEST_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    shard: int
+    next_round: int
+    digest: bytes
+    epoch: int
+    def __init__(self, shard: _Optional[int] = ..., next_round: _Optional[int] = ..., digest: _Optional[bytes] = ..., epoch: _Optional[int] = ...) -> None: ...
+
+class GetStateRequest(_message.Message):
+    __slots__ = ("id", "offset")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    id: StateId
+    offset: int
+    def __init__(self, id: _Optional[_Union[StateId, _Mapping]] = ..., offset: _Optional[int] = ...) -> None: ...
+
+class StateChunk(_message.Message):
+    __slots__ = ("total_bytes", "data", "is_expected")
+    TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    IS_EXPECTED_FIELD_NUMBER: _ClassVar[int]
+    total_bytes: int
+    data: bytes
+    is_expected: bool
+    def __init__(self, total_bytes: _Optional[int] = ..., data: _Optional[bytes] = ..., is_expected: bool = ...) -> None: ...
 
 class NextShardsRequest(_message.Message):
     __slots__ = ("job_id", "task_id", "lease_epoch", "wait_ms", "wanted_model", "stop", "problem")

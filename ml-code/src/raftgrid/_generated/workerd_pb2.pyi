@@ -60,3 +60,35 @@ class ShouldStopResponse(_message.Message):
     stop: bool
     reason: str
     def __init__(self, stop: bool = ..., reason: _Optional[str] = ...) -> None: ...
+
+class StatePart(_message.Message):
+    __slots__ = ("id", "total_bytes", "data", "location", "start", "length")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    LOCATION_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    LENGTH_FIELD_NUMBER: _ClassVar[int]
+    id: _ml_pb2.StateId
+    total_bytes: int
+    data: bytes
+    location: str
+    start: int
+    length: int
+    def __init__(self, id: _Optional[_Union[_ml_pb2.StateId, _Mapping]] = ..., total_bytes: _Optional[int] = ..., data: _Optional[bytes] = ..., location: _Optional[str] = ..., start: _Optional[int] = ..., length: _Optional[int] = ...) -> None: ...
+
+class KeepStateResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class AwaitStateRequest(_message.Message):
+    __slots__ = ("shard",)
+    SHARD_FIELD_NUMBER: _ClassVar[int]
+    shard: int
+    def __init__(self, shard: _Optional[int] = ...) -> None: ...
+
+class AwaitStateResponse(_message.Message):
+    __slots__ = ("artifact",)
+    ARTIFACT_FIELD_NUMBER: _ClassVar[int]
+    artifact: str
+    def __init__(self, artifact: _Optional[str] = ...) -> None: ...

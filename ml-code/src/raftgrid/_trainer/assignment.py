@@ -170,39 +170,28 @@ class Assignment:
     ) -> PushResult:
         trainer = self.trainer
         info = self.info
-        before = self.before
-        stored = trainer.states.end_step(info, before, state)
+        stored = trainer.states.for_gradient(info, self.before, state)
         rows = self.rows.span if weight > 0.0 and self.rows.span.length else None
-        result = trainer.backend.push(
-            info,
-            file,
-            GradientInfo(weight, metrics, stored, rows, compute_s, self._sketch, self.is_skipped),
+        gradient = GradientInfo(
+            weight, metrics, stored, rows, compute_s, self._sketch, self.is_skipped
         )
+        result = trainer.backend.push(info, file, gradient._replace(repeated_s=trainer.repeated_s))
+        counts = result.ok and not result.is_repetition
+        trainer.repeated_s = 0.0 if counts else trainer.repeated_s + compute_s
+        is_with_worker = stored.replayed_rounds > 0 and not trainer.is_local
         with trainer.states.keeping:
-            if result.outcome is Outcome.OFFERED or stored.replayed_rounds:
+            if result.outcome is Outcome.OFFERED or is_with_worker:
                 trainer.drain.watch()
-            if result.ok and self.after is None:
-                self.after = Held(
-                    state.detached(),
-                    info.round,
-                    result.digest,
-                    is_stored=not stored.replayed_rounds,
-                    gradient_bytes=len(file),
-                    unstored_s=before.unstored_s + compute_s,
-                    upload=before.upload,
-                    artifact=stored.artifact,
-                )
+            if counts and self.after is None:
+                self.after = Held(state.detached(), info.round, result.digest, is_with_worker)
                 trainer.states.keep(info.shard, self.after)
         return result
 
     def _finish_replay(self, file: tensor_file.File, state: Snapshot) -> PushResult:
-        self.after = Held(
-            state.detached(), self.info.round, self.info.gradient_digest, was_restored=True
-        )
-        if self.info.gradient_digest != (digest := file.sha256()):
-            self.trainer.backend.send_digest(
-                self.info.round, self.info.shard, digest, sketch=self._sketch
-            )  # for the audit
+        info = self.info
+        self.after = Held(state.detached())
+        if info.gradient_digest != (digest := file.sha256()):
+            self.trainer.backend.send_digest(info.round, info.shard, digest, self._sketch)
             return PushResult(
                 Outcome.MISMATCH,
                 "the replay differs from the accepted gradient, so its state may, too",

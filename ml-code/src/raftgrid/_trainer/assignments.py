@@ -4,6 +4,7 @@ states of their shards need."""
 from __future__ import annotations
 
 import logging
+import time
 from typing import Generator, Iterator, Optional, Tuple
 
 from .._client import call_status
@@ -19,6 +20,10 @@ _log = logging.getLogger("raftgrid")
 
 class _ReplayIsGone(RaftgridError):
     """The replicas keep the models of a replay as long as they need its step."""
+
+
+class _Cancelled(Exception):
+    """The job no longer needs the step, as when another trainer was faster."""
 
 
 def assignments(trainer: Trainer) -> Iterator[Assignment]:
@@ -51,8 +56,12 @@ def _of_first_rank(trainer: Trainer) -> Iterator[Assignment]:
     while (info := trainer.backend.next_step()) is not None:
         before = trainer.states.find(info)
         if before is None:
+            started_s = time.monotonic()
             try:
                 restored = yield from _restore(trainer, info)
+            except _Cancelled:
+                last = None
+                continue
             except _ReplayIsGone:
                 # A slow second computation isn't assigned again.
                 if dropped == (info.round, info.shard):
@@ -60,14 +69,11 @@ def _of_first_rank(trainer: Trainer) -> Iterator[Assignment]:
                 dropped = (info.round, info.shard)
                 last = None
                 continue
+            finally:
+                trainer.repeated_s += time.monotonic() - started_s
             if restored is None:
                 return
             before, last = restored
-        if trainer.states.has_upload(info, before):
-            trainer.model(
-                info.model_version, info.model_digest
-            )  # first, so that it has the link to itself
-        trainer.states.begin_step(info, before)
         assignment = Assignment(trainer, info, before, is_continued=before is last)
         yield assignment
         last = None if assignment.keeps_state else assignment.after
@@ -77,12 +83,14 @@ def _of_first_rank(trainer: Trainer) -> Iterator[Assignment]:
 def _restore(
     trainer: Trainer, info: StepInfo
 ) -> Generator[Assignment, None, Optional[Tuple[Held, Optional[Held]]]]:
-    """Downloads the stored state of a shard, and yields the replays since. Returns the state before
-    the step, and that of the last replay. Returns None if the script left one because it must
-    stop."""
-    stored = info.snapshot_artifact
-    state = trainer.backend.get_state(stored, info.shard) if stored else Snapshot()
-    held = Held(state, was_restored=True)
+    """Gets the state of a shard from a worker. If none has it, it downloads the stored state, and
+    yields the replays since. Returns the state before the step, and that of the last replay.
+    Returns None if the script left one because it must stop."""
+    backend = trainer.backend
+    if info.held_state and (state := backend.get_held_state(info.held_state)):
+        return Held(state), None
+    stored = info.shard_state_artifact
+    held = Held(backend.get_state(stored, info.shard) if stored else Snapshot())
     last = None
     for earlier in info.replay:
         replay = Assignment(trainer, earlier, held, is_continued=held is last)
@@ -103,6 +111,8 @@ def _restore(
         yield replay
         if replay.after is None:
             return None
+        if not backend.is_assigned(info):
+            raise _Cancelled
         held = replay.after
         last = None if replay.keeps_state else replay.after
     return held, last

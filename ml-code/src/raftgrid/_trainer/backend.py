@@ -41,6 +41,8 @@ class PushResult:
     """Position in the log at which the gradient was committed. 0 without a cluster."""
     digest: bytes = field(default=b"", repr=False, compare=False)
     """SHA-256 of the gradient. Empty without a cluster."""
+    is_repetition: bool = field(default=False, repr=False, compare=False)
+    """The job has these bytes from another trainer."""
 
     @property
     def ok(self) -> bool:
@@ -64,6 +66,17 @@ class JobInfo:
     """The other trainers wait for this one's first model, as long as it has a lease."""
     outputs: Tuple[str, ...] = ()
     """Files and folders that the worker stores when the task ends."""
+
+
+class StateId(NamedTuple):
+    """Names the state of a shard after a step."""
+
+    shard: int
+    next_round: int
+    digest: bytes
+    """Of the step's gradient. Empty: the ledger gets the state only if a gradient names it."""
+    epoch: int = 0
+    """Lease epoch of the attempt that has made it. 0 is for this one."""
 
 
 class StepInfo(NamedTuple):
@@ -91,6 +104,17 @@ class StepInfo(NamedTuple):
     """With pinned shards: the message of each shard in the round before."""
     is_after_end: bool = False
     """With pinned shards: the job has ended before this step, so its model is the final one."""
+    has_moved: bool = False
+    """Another process has computed the shard's last gradient."""
+    has_same_program: bool = False
+    """The job's code and arguments are still those of that gradient."""
+    held_state: Optional[StateId] = None
+    """If a worker still holds this state, it replaces `replay`."""
+
+    @property
+    def stored_round(self) -> int:
+        """The first round that a trainer computes from `shard_state_artifact`."""
+        return self.replay[0].round if self.replay else self.round
 
     def __str__(self) -> str:
         return f"Step(round={self.round}, shard={self.shard}/{self.num_shards})"
@@ -117,6 +141,8 @@ class GradientInfo(NamedTuple):
     is_skipped: bool = False
     """The step's gradient wasn't finite, so the file changes nothing."""
     sync_message: bytes = b""
+    repeated_s: float = 0.0
+    """The time of restores, and of steps that didn't count, since the last gradient."""
 
 
 class Backend(Protocol):
@@ -147,11 +173,24 @@ class Backend(Protocol):
     def put_state(self, file: File, shard: int) -> str:
         """Stores the state of a shard, and returns its id. Any thread can call it."""
 
-    def send_digest(
-        self, round: int, shard: int, digest: bytes, state: str = "", sketch: bytes = b""
-    ) -> None:
-        """Sends the digest of an earlier step's gradient. The ledger records a difference, or else
-        `state`, the artifact with the state after that step. Any thread can call it."""
+    def keep_state(self, name: StateId, state: Snapshot) -> None:
+        """Hands a detached state to the worker, which stores it in the background."""
+
+    def await_state(self, shard: int) -> str:
+        """Returns the id of the shard's last kept state, once it is stored. Any thread can call
+        it."""
+
+    def get_held_state(self, name: StateId) -> Optional[Snapshot]:
+        """Returns a state from this worker or another one, or None if none has it."""
+
+    def name_final_state(self, step: StepInfo, artifact: str) -> None:
+        """Records the state behind a loop that has ended before this step."""
+
+    def send_digest(self, round: int, shard: int, digest: bytes, sketch: bytes) -> None:
+        """Sends the digest of a replayed step's gradient, which the ledger compares."""
+
+    def is_assigned(self, step: StepInfo) -> bool:
+        """Returns whether the job still needs this step from this process."""
 
     def push(self, step: StepInfo, file: File, gradient: GradientInfo) -> PushResult:
         """Sends a gradient. Doesn't use `file` after it returns."""

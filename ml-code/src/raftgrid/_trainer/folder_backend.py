@@ -15,21 +15,25 @@ from .._aggregation.round_rule import RoundRule
 from .._generated.wire_limits import REPLAYED_ROUNDS_MAX
 from .._tensors.tensor_file import File
 from . import job_folder
-from .backend import GradientInfo, JobInfo, Outcome, PushResult, StepInfo
+from .backend import GradientInfo, JobInfo, Outcome, PushResult, StateId, StepInfo, StoredState
 from .job_folder import Contribution, JobFolder
 from .snapshot import Snapshot
+from .sole_trainer import SoleTrainer
 
 _POLL_S = 0.005
 
 
-class FolderBackend:
-    """The process kills itself in the place of a push if the folder has the key `kill` for it."""
+class FolderBackend(SoleTrainer):
+    """The process kills itself in the place of a push if the folder has the key `kill` for it.
+    Each new process replays a round, which tests its state."""
 
     def __init__(self, path: Path, shard: int) -> None:
         self._folder = JobFolder(path)
         self._shard = shard
         self._rule = RoundRule()
         self._round = 0
+        self._kept: Optional[Tuple[int, str]] = None
+        """The next round and the artifact of the newest state."""
         settings = self._folder.get(job_folder.SETTINGS)
         self.info: JobInfo = dataclasses.replace(settings, task_id=f"local/trainer-{shard}")
 
@@ -79,7 +83,7 @@ class FolderBackend:
             return step
         artifact, replayed_rounds = last.info.state
         replay = tuple(map(self._step, range(self._round - replayed_rounds, self._round)))
-        return step._replace(shard_state_artifact=artifact, replay=replay)
+        return step._replace(shard_state_artifact=artifact, replay=replay, has_same_program=True)
 
     def _step(self, round: int) -> StepInfo:
         own = self._folder.contribution(round, self._shard)
@@ -99,6 +103,8 @@ class FolderBackend:
         if folder.get("kill", step.round, step.shard):
             folder.delete("kill", step.round, step.shard)
             os.killpg(0, signal.SIGKILL)
+        if self._kept is not None and self._kept[0] == step.round:
+            gradient = gradient._replace(state=StoredState(self._kept[1], 1))
         folder.put(bytes(file), "gradient", step.round, step.shard)
         folder.put(Contribution(file.sha256(), gradient), "contribution", step.round, step.shard)
         last = folder.contribution(step.round - 1, step.shard)
@@ -107,9 +113,7 @@ class FolderBackend:
             folder.delete("state", older.info.state.artifact)
         return PushResult(Outcome.ACCEPTED)
 
-    def send_digest(
-        self, round: int, shard: int, digest: bytes, state: str = "", sketch: bytes = b""
-    ) -> None:
+    def send_digest(self, round: int, shard: int, digest: bytes, sketch: bytes) -> None:
         if digest != self._step(round).gradient_digest:
             self._folder.put(f"round {round} of shard {shard}", job_folder.MISMATCH)
 
@@ -125,6 +129,13 @@ class FolderBackend:
         artifact = uuid.uuid4().hex
         self._folder.put(bytes(file), "state", artifact)
         return artifact
+
+    def keep_state(self, name: StateId, state: Snapshot) -> None:
+        self._kept = (name.next_round, self.put_state(state, name.shard))
+
+    def await_state(self, shard: int) -> str:
+        assert self._kept is not None
+        return self._kept[1]
 
     def first_value(self, name: str, own: bytes) -> bytes:
         """Returns the value of the first process that has called it with this name."""

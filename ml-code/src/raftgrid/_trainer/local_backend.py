@@ -18,6 +18,7 @@ from ..seeds import shard_seed
 from .backend import GradientInfo, JobInfo, Outcome, PushResult, StepInfo
 from .data_rows import RowSpan
 from .snapshot import Snapshot
+from .sole_trainer import SoleTrainer
 
 
 class _Accepted(NamedTuple):
@@ -29,7 +30,7 @@ class _Accepted(NamedTuple):
     is_skipped: bool
 
 
-class LocalBackend:
+class LocalBackend(SoleTrainer):
     """Yields the shards of a round in order. The next model is made when the first step of the next
     round is requested."""
 
@@ -147,14 +148,6 @@ class LocalBackend:
         self._models = [b""] * version + [model]
 
     def get_state(self, artifact: str, shard: int) -> Snapshot:
-        raise AssertionError("without a cluster, the trainer holds all states")
-
-    def put_state(self, file: tensor_file.File, shard: int) -> str:
-        raise AssertionError("without a cluster, the trainer holds all states")
-
-    def send_digest(
-        self, round: int, shard: int, digest: bytes, state: str = "", sketch: bytes = b""
-    ) -> None:
         raise AssertionError("without a cluster, the trainer holds all states")
 
     def has_ended(self) -> bool:

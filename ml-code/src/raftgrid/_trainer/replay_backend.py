@@ -22,6 +22,7 @@ from .fingerprint import platform_fingerprint
 from .job_folder import REFUSAL, JobFolder
 from .replay_viewer import VIEWER, View
 from .snapshot import Snapshot
+from .sole_trainer import SoleTrainer
 
 PLAN = "plan"
 """The key of a `Plan`."""
@@ -53,7 +54,7 @@ class Result(NamedTuple):
     batches: List[str]
 
 
-class ReplayBackend:
+class ReplayBackend(SoleTrainer):
     """Stores nothing, and reports nothing to the job."""
 
     def __init__(self, path: Path) -> None:
@@ -84,7 +85,6 @@ class ReplayBackend:
             self._end()
         # With these fields, the trainer continues with the state that it has.
         self._next = self._plan.steps[len(self._digests)]._replace(
-            shard_state_artifact=gradient.state.artifact,
             previous_digest=digest,
             previous_round=step.round,
         )
@@ -113,9 +113,6 @@ class ReplayBackend:
         with (self._folder.path / STATE_FILE).open("rb") as file:
             return Snapshot.of_file(file)
 
-    def put_state(self, file: File, shard: int) -> str:
-        return "not stored"
-
     def stop(self) -> None:
         raise RaftgridError(f"the script stops its job in round {self._next.round}")
 
@@ -132,11 +129,6 @@ class ReplayBackend:
         return False
 
     def store_frozen(self, name: str, file: File) -> None:
-        return None
-
-    def send_digest(
-        self, round: int, shard: int, digest: bytes, state: str = "", sketch: bytes = b""
-    ) -> None:
         return None
 
     def has_ended(self) -> bool:

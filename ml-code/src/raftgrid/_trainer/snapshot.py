@@ -36,6 +36,15 @@ class _Range(NamedTuple):
     end: int
 
 
+class Location(NamedTuple):
+    """A range of a temporary file, for another process of this machine."""
+
+    location: str
+    """PID FD INODE, as for a sealed file."""
+    start: int
+    length: int
+
+
 _Segment = Union[bytes, memoryview, _Range]
 
 
@@ -93,6 +102,16 @@ class Snapshot(File):
             start = start - _length(segment)
             end = end - _length(segment)
         return Snapshot(parts)
+
+    def parts(self) -> Iterator[Union[Snapshot, Location]]:
+        """Yields where its large parts are in files of this process, and the other parts."""
+        for segment in self.segments:
+            if isinstance(segment, _Range) and _length(segment) > SMALL_STATE_BYTES_MAX:
+                descriptor = segment.file.descriptor
+                location = f"{os.getpid()} {descriptor} {os.fstat(descriptor).st_ino}"
+                yield Location(location, segment.start, _length(segment))
+            else:
+                yield Snapshot([segment])
 
     def views(self) -> Iterator[memoryview]:
         for segment in self.segments:

@@ -40,12 +40,14 @@ class Trainer:
         self.is_private = os.environ.get("RAFTGRID_PRIVATE", "") not in ("", "0")
         self.has_tolerance = "RAFTGRID_TOLERANCE" in os.environ
         self.island = Island(trains=backend.info.num_shards > 0)
-        self.states = HeldStates(backend, stores=not self.is_local)
+        self.states = HeldStates(backend)
         self.drain = Drain(self._save_for_next_trainer)
         self.bits = 32
         """Of each float32 value that this trainer sends."""
         self.fetch_s = 0.0
         """How long this process has waited for models."""
+        self.repeated_s = 0.0
+        """The time of restores, and of steps that didn't count, since the last one that did."""
         self.untrained: Set[str] = set()
         """Tensors of the first module that had no gradient."""
         self._first_module: Callable[[], Any] = lambda: None

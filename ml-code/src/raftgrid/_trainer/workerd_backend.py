@@ -17,7 +17,7 @@ import tempfile
 import time
 from collections import deque
 from functools import partial
-from typing import Any, Callable, Deque, Dict, Iterator, Optional, Tuple, TypeVar
+from typing import Any, Callable, Deque, Dict, Iterable, Iterator, Optional, Tuple, TypeVar, Union
 
 import google_crc32c
 import grpc
@@ -36,6 +36,7 @@ from .._common.limits import (
     PROBLEM_CHARACTERS_MAX,
     RETRY_FIRST_S,
     RETRY_MAX_S,
+    STATE_COPY_WAIT_S,
     STREAM_BYTES_PER_S_MIN,
     STREAM_TIMEOUT_S,
     UNARY_TIMEOUT_S,
@@ -47,10 +48,10 @@ from .._generated.wire_limits import CHUNK_BYTES_MAX, MESSAGE_BYTES_MAX, MODEL_B
 from .._tensors.tensor_file import Buffer, File
 from ..errors import LeaseLost, RaftgridError, ScriptRefused, TransferError
 from . import sealed_files
-from .backend import GradientInfo, JobInfo, Outcome, PushResult, StepInfo
+from .backend import GradientInfo, JobInfo, Outcome, PushResult, StateId, StepInfo
 from .data_rows import RowSpan
 from .fingerprint import platform_fingerprint
-from .snapshot import Snapshot
+from .snapshot import Location, Snapshot
 
 T = TypeVar("T")
 _log = logging.getLogger("raftgrid")
@@ -300,17 +301,68 @@ class WorkerdBackend:
     def put_state(self, file: File, shard: int) -> str:
         return artifacts.put(self._client(shard), "", file, "shard-state", self.info.job_id)
 
-    def send_digest(
-        self, round: int, shard: int, digest: bytes, state: str = "", sketch: bytes = b""
-    ) -> None:
-        chunk = ml_pb2.GradientChunk(
-            round=round,
-            shard=shard,
-            offered_digest=digest,
-            shard_state_artifact=state,
-            sketch=sketch,
-            platform_fingerprint=platform_fingerprint() if self._pins_shards else b"",
+    def keep_state(self, name: StateId, state: Snapshot) -> None:
+        def send(parts: Iterable[Union[Snapshot, Location]]) -> None:
+            messages = _state_messages(name, len(state), parts)
+            timeout = _stream_timeout(len(state))
+            self._task.KeepState(messages, timeout=timeout, metadata=self._metadata)
+
+        def lend_or_copy() -> None:
+            try:
+                send(state.parts())
+            except grpc.RpcError as error:
+                if call_status.reason(error) != types_pb2.REASON_FILE_NOT_READABLE:
+                    raise
+                send([state])
+
+        self._call("KeepState", lend_or_copy)
+
+    def await_state(self, shard: int) -> str:
+        artifact = ""
+        while not artifact:
+            artifact = self._ask("AwaitState", workerd_pb2.AwaitStateRequest(shard=shard)).artifact
+        return artifact
+
+    def get_held_state(self, name: StateId) -> Optional[Snapshot]:
+        deadline_s = time.monotonic() + STATE_COPY_WAIT_S
+        wanted = ml_pb2.StateId(**name._asdict())
+        with tempfile.TemporaryFile() as file:
+            while True:
+                chunk = self._ask("GetState", ml_pb2.GetStateRequest(id=wanted, offset=file.tell()))
+                file.write(chunk.data)
+                if chunk.is_expected and time.monotonic() < deadline_s:
+                    time.sleep(RETRY_FIRST_S)
+                elif not chunk.data or file.tell() > chunk.total_bytes:
+                    return None
+                elif file.tell() == chunk.total_bytes:
+                    return Snapshot.of_file(file)
+
+    def _ask(self, method: str, request: Any) -> Any:
+        call = getattr(self._task, method)
+        return self._call(
+            method, lambda: call(request, timeout=STREAM_TIMEOUT_S, metadata=self._metadata)
         )
+
+    def is_assigned(self, step: StepInfo) -> bool:
+        steps = self._ask_for_steps(0).steps
+        return any((each.round, each.shard) == (step.round, step.shard) for each in steps)
+
+    def name_final_state(self, step: StepInfo, artifact: str) -> None:
+        if step.previous_digest:
+            self._send_again(
+                step.round - 1,
+                step.shard,
+                step.previous_digest,
+                shard_state_artifact=artifact,
+                is_final_state=True,
+            )
+
+    def send_digest(self, round: int, shard: int, digest: bytes, sketch: bytes) -> None:
+        fingerprint = platform_fingerprint() if self._pins_shards else b""
+        self._send_again(round, shard, digest, sketch=sketch, platform_fingerprint=fingerprint)
+
+    def _send_again(self, round: int, shard: int, digest: bytes, **fields: Any) -> None:
+        chunk = ml_pb2.GradientChunk(round=round, shard=shard, offered_digest=digest, **fields)
         self._call(
             "SendGradients",
             lambda: self._send_one_chunk(chunk, timeout=UNARY_TIMEOUT_S, metadata=self._metadata),
@@ -348,7 +400,8 @@ class WorkerdBackend:
             platform_fingerprint=platform_fingerprint(),
             shard_state_artifact=gradient.state.artifact,
             replayed_rounds=gradient.state.replayed_rounds,
-            compute_ms=min(round(gradient.compute_s * 1000), 2**32 - 1),
+            compute_ms=_milliseconds(gradient.compute_s),
+            repeated_ms=_milliseconds(gradient.repeated_s),
             sketch=gradient.sketch,
             sync_message=gradient.sync_message,
             skipped=gradient.is_skipped,
@@ -360,6 +413,9 @@ class WorkerdBackend:
                 count=rows.length,
             )
         ack = self._send_gradient(file, first)
+        if gradient.state.replayed_rounds:
+            # The other steps may have newer states by now, or be needless.
+            self._steps.clear()
         # The answer may list steps that this process has already.
         self._early_steps = (
             (time.monotonic(), ack.next) if ack.next.steps and not self._steps else None
@@ -587,7 +643,29 @@ def _step_info(step: ml_pb2.ShardStep) -> StepInfo:
         tuple(map(_step_info, step.replay)),
         step.gradient_digest,
         tuple(step.sync_messages),
+        has_moved=step.has_moved,
+        has_same_program=step.has_same_program,
+        held_state=_state_id(step.held_state) if step.HasField("held_state") else None,
     )
+
+
+def _state_id(name: ml_pb2.StateId) -> StateId:
+    return StateId(name.shard, name.next_round, name.digest, name.epoch)
+
+
+def _state_messages(
+    name: StateId, total_bytes: int, parts: Iterable[Union[Snapshot, Location]]
+) -> Iterator[workerd_pb2.StatePart]:
+    yield workerd_pb2.StatePart(id=ml_pb2.StateId(**name._asdict()), total_bytes=total_bytes)
+    for part in parts:
+        if isinstance(part, Location):
+            yield workerd_pb2.StatePart(**part._asdict())
+        else:
+            yield from (workerd_pb2.StatePart(data=data) for data in part.chunks(CHUNK_BYTES_MAX))
+
+
+def _milliseconds(seconds: float) -> int:
+    return min(max(round(seconds * 1000), 0), 2**32 - 1)
 
 
 def _for_report(text: str) -> str:
@@ -624,7 +702,7 @@ def _push_result(ack: ml_pb2.Ack) -> PushResult:
     if outcome is Outcome.ACCEPTED and not ack.success:
         # ACCEPTED is also the value of a missing field. Only `success` says that it is durable.
         outcome = Outcome.REJECTED
-    return PushResult(outcome, ack.reason, ack.position, ack.digest)
+    return PushResult(outcome, ack.reason, ack.position, ack.digest, ack.is_repetition)
 
 
 def _stream_timeout(size_bytes: int) -> float:

@@ -7,15 +7,14 @@ which the ledger compares, and then loads the model that the job has made.
 from __future__ import annotations
 
 import logging
-import time
 import zlib
 from collections import deque
-from typing import List, Optional
+from typing import List, Optional, Tuple
 
 from .._common.limits import NEGLIGIBLE_WEIGHT
 from .._generated import exit_code
 from .._tensors.tensor_file import Params
-from .._trainer.backend import GradientInfo, Outcome, StepInfo
+from .._trainer.backend import GradientInfo, Outcome, StepInfo, StoredState
 from .._trainer.drain import Drain
 from .._trainer.trainer import Trainer
 from ..errors import ScriptRefused
@@ -23,7 +22,8 @@ from . import _messages
 from ._journal import Journal
 from ._messages import Message
 from ._parts import Parts
-from ._uploads import Stored, Uploads
+from ._stopwatch import Stopwatch
+from ._uploads import Uploads
 from ._weights import Contribution, Weights
 
 _log = logging.getLogger("raftgrid")
@@ -38,18 +38,18 @@ class Rounds:
         self._backend = trainer.backend
         self._island = trainer.island
         assigned = self._island.from_first(self._next_step)
-        self._steps = deque([*assigned.replay, assigned])
+        self.stopwatch = Stopwatch()
+        self._uploads = Uploads(self._backend, assigned)
+        self.journal, replay = self._island.from_first(lambda: self._download(assigned))
+        self._steps = deque([*replay, assigned])
         """The current step, and the later ones that the job has reached."""
-        stored = Stored(self._step.round, assigned.shard_state_artifact)
-        self._uploads = Uploads(self._backend, assigned.shard, stored, bool(assigned.replay))
-        self.journal = self._island.from_first(lambda: self._download(stored))
         self.round = self.journal.round
         """It is before the current step while the script passes the rounds of its journal."""
-        self._is_own_state = bool(assigned.replay)
-        """Without a replay, the state is that of a script which the user may have changed."""
+        self.is_same_script = assigned.has_same_program or self.is_replay
+        """Otherwise the first state is that of a script which the user may have changed."""
+        self._is_own_state = assigned.has_same_program
         self._final_artifact = ""
         """The state behind the script's loop, until the next update."""
-        self._started_s = time.monotonic()
         Drain(self._hand_over).watch()
 
     @property
@@ -74,8 +74,8 @@ class Rounds:
         """Takes a state of the current round."""
         self.journal = Journal(self.round, state)
         self._is_own_state = True
-        if self._island.rank == 0 and not self.is_replay and not self._step.is_after_end:
-            self._uploads.offer(self.round, self.journal.file_of_state())
+        if self._island.rank == 0 and not self.is_replay:
+            self._uploads.offer(self._step, self.journal.file_of_state())
 
     def keep_final(self, state: Parts) -> None:
         """Stores the state behind a loop, for a script with more epochs. No restart uses it: the
@@ -83,7 +83,7 @@ class Rounds:
         if self._island.rank == 0:
             file = Journal(self.round, state).file_of_state()
             self._final_artifact = self._backend.put_state(file, self._step.shard)
-            self._add_to_last_gradient(self._step, self._final_artifact)
+            self._backend.name_final_state(self._step, self._final_artifact)
 
     def sync(self, own: Message, metrics_json: str) -> Optional[List[Message]]:
         """Ends the round, and loads the next model. Returns the messages of all shards, or None if
@@ -102,8 +102,8 @@ class Rounds:
             self._final_artifact = ""
             self.load_model()
         elif self._final_artifact:
-            self._add_to_last_gradient(self._step, self._final_artifact)
-        self._started_s = time.monotonic()
+            self._backend.name_final_state(self._step, self._final_artifact)
+        self.stopwatch.take_step_s()
         return messages
 
     def _exchange(self, own: Message, metrics_json: str) -> Optional[List[Message]]:
@@ -137,7 +137,8 @@ class Rounds:
     def _compare(self, result: Contribution) -> None:
         step = self._step
         digest = result.file.sha256()
-        self._backend.send_digest(step.round, step.shard, digest, sketch=result.sketch)
+        self._backend.send_digest(step.round, step.shard, digest, result.sketch)
+        self.stopwatch.count_as_repeated()
         if digest != step.gradient_digest:
             _log.warning("raftgrid: the replay of round %d differs from the ledger", step.round)
             if self._backend.is_paused():
@@ -149,10 +150,11 @@ class Rounds:
         # Even float64 keeps its bits with a weight of 1.
         weight = own.updates if step.num_shards > 1 else min(own.updates, 1)
         change = zlib.crc32(result.sketch) if any(result.sketch) else 0
-        compute_s = time.monotonic() - self._started_s
-        state = self._uploads.for_gradient(step.round)
+        compute_s = self.stopwatch.take_step_s()
+        state = self._uploads.for_gradient(step)
         if state is None:
-            state = self._uploads.store_now(step.round, self.journal.file_with_rounds(self._model))
+            file = self.journal.file_with_rounds(self._model)
+            state = StoredState(self._backend.put_state(file, step.shard), 1)
         info = GradientInfo(
             weight or NEGLIGIBLE_WEIGHT,
             metrics_json,
@@ -161,6 +163,7 @@ class Rounds:
             compute_s=compute_s,
             sketch=result.sketch,
             sync_message=own._replace(change=change).encode(),
+            repeated_s=self.stopwatch.take_repeated_s(),
         )
         # A trainer gets its step again if the leader has withdrawn the gradient.
         while step.round == self.round and not step.is_after_end:
@@ -176,11 +179,15 @@ class Rounds:
             raise SystemExit(exit_code.CANCELLED)
         return step
 
-    def _download(self, stored: Stored) -> Journal:
-        if not stored.artifact:
-            return Journal(stored.round, {})
-        file = self._backend.get_state(stored.artifact, self._step.shard)
-        return Journal.from_file(stored.round, file)
+    def _download(self, step: StepInfo) -> Tuple[Journal, Tuple[StepInfo, ...]]:
+        """Returns the newest state before a step, and the steps between them."""
+        if step.held_state and (held := self._backend.get_held_state(step.held_state)):
+            self._uploads.offer(step, held)
+            return Journal.from_file(step.round, held), ()
+        if not step.shard_state_artifact:
+            return Journal(step.stored_round, {}), step.replay
+        file = self._backend.get_state(step.shard_state_artifact, step.shard)
+        return Journal.from_file(step.stored_round, file), step.replay
 
     def _model(self, version: int) -> Params:
         digest = self._step.model_digest if version == self._step.round else b""
@@ -188,16 +195,8 @@ class Rounds:
 
     def _hand_over(self) -> None:
         """Lets a changed script resume the job in this round. Any thread can call it."""
-        step = self._step
-        journal = self.journal
         if self._island.rank > 0:
             return
-        if journal.round == step.round and journal.state:
-            artifact = self._backend.put_state(journal.file_of_state(), step.shard)
-            self._add_to_last_gradient(step, artifact)
+        self._uploads.finish(self._step.round)
         if not self._backend.is_paused():
             self._backend.wait_for_offers()
-
-    def _add_to_last_gradient(self, step: StepInfo, artifact: str) -> None:
-        if step.previous_digest:
-            self._backend.send_digest(step.round - 1, step.shard, step.previous_digest, artifact)

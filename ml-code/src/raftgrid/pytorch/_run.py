@@ -214,7 +214,7 @@ class Run(Shard):
             return 0
         stored = self._stored_scope(len(self._scopes))
         epoch = stored.path[-1]
-        if epoch > count or (self._rounds.is_replay and stored.epochs != count):
+        if epoch > count or (self._rounds.is_same_script and stored.epochs != count):
             self._refuse(
                 f"the stored state is in epoch {epoch} of {stored.epochs}, but the loop now has "
                 f"{count}: pass the number of all epochs, and remove the script's own resume"

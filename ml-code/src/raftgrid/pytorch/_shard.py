@@ -218,6 +218,11 @@ class Shard:
         with_model: the script may have changed the model since the last sync.
         """
         assert self._rounds is not None
+        with self._rounds.stopwatch.paused():
+            return self._copy_state(place, with_model)
+
+    def _copy_state(self, place: Dict[str, Any], with_model: bool) -> Parts:
+        assert self._rounds is not None
         with self._refusals():
             declared = self._declared.state_dict()
         values = {
@@ -241,7 +246,8 @@ class Shard:
 
     def _keep(self, state: Parts) -> None:
         assert self._rounds is not None
-        self._rounds.keep(state)
+        with self._rounds.stopwatch.paused():
+            self._rounds.keep(state)
 
     def _keep_final(self, place: Dict[str, Any]) -> None:
         """Call it behind a loop that has run to its end."""
@@ -273,12 +279,13 @@ class Shard:
         """Continues at `_target`. It undoes what the code on the way there has changed."""
         assert self._rounds is not None
         values = self._restore()
-        # Without a replay, the user has changed the script.
-        if self._rounds.is_replay and not _data.are_equal(values["data"], self._fingerprint or ()):
+        has_same_data = _data.are_equal(values["data"], self._fingerprint or ())
+        if self._rounds.is_same_script and not has_same_data:
             self._refuse(str(_messages.different_data("the data set differs after a restart")))
         if with_generators:
             _generators.restore(values["generators"], self._declared.generators)
         self._metrics = {}
+        self._rounds.stopwatch.count_as_repeated()
         self._target = None
         _log.warning("raftgrid: shard %d continues in round %d", self.shard, self._rounds.round)
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use raftgrid_proto::limits::REPLAYED_ROUNDS_MAX;
+use raftgrid_proto::shard_states::StoredState;
 use raftgrid_proto::v1::{
     ContributionRow, JobReplayRequest, JobReplayResponse, JobRow, RowSpan, ShardStep,
 };
@@ -43,12 +44,9 @@ struct Start {
 }
 
 impl Start {
-    fn named_by(row: &ContributionRow) -> Self {
-        let description = row.get_description();
-        Self {
-            round: (row.round + 1).saturating_sub(u64::from(description.replayed_rounds)),
-            artifact: description.shard_state_artifact.clone(),
-        }
+    fn named_by(row: &ContributionRow, state: StoredState<'_>) -> Self {
+        let round = (row.round + 1).saturating_sub(state.age.into());
+        Self { round, artifact: state.artifact.to_owned() }
     }
 }
 
@@ -116,14 +114,15 @@ impl ShardHistory<'_> {
         // The state that the step itself names is first, because a restart takes it too. A later
         // one may be from behind the script's loop.
         if let Some(own) = self.accepted(round)? {
-            starts.push(Start::named_by(&own));
+            starts.push(Start::named_by(&own, own.first_state()));
             let previous = previous_contribution(self.rows, self.job_row, round, self.shard)?;
-            if !previous.later_state_artifact.is_empty() {
-                let artifact = previous.later_state_artifact.clone();
-                starts.push(Start { round: previous.round + 1, artifact });
-            }
             if !previous.digest.is_empty() {
-                starts.push(Start::named_by(&previous));
+                let states = [
+                    previous.newest_state(),
+                    previous.first_state(),
+                    previous.state_for_other_program(),
+                ];
+                starts.extend(states.map(|state| Start::named_by(&previous, state)));
             }
         }
         if let Some(kept) = self.job_row.get_job().kept_rounds.iter().rfind(|it| **it <= round) {

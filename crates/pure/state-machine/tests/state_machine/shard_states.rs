@@ -119,3 +119,18 @@ fn the_audit_counts_a_replay_that_differs() {
     );
     assert_eq!(world.audit(JOB).mismatches, 2);
 }
+
+#[test]
+fn a_state_that_is_stored_rounds_later_is_inherited_and_stays() {
+    let mut training = Training::new();
+    let old = training.store("old");
+    let late = training.store("after round 1");
+    (0..3).for_each(|round| training.whole_round(round, old, round as u32));
+    assert_eq!(training.send(1, late, 0), Outcome::DUPLICATE);
+    (3..9).for_each(|round| training.whole_round(round, old, round as u32));
+    let ledger = views::contributions(&training.world.rows, JOB, 8).expect("memory");
+    let state = ledger[0].newest_state();
+    assert_eq!((state.artifact, state.age), (late.to_string().as_str(), 7));
+    assert_eq!([old, late].map(|state| training.is_kept(state)), [false, true]);
+    training.world.check();
+}

@@ -124,6 +124,8 @@ impl UploadChunk for GradientChunk {
             replayed_rounds: self.replayed_rounds,
             compute_ms: self.compute_ms,
             repeated_ms: self.repeated_ms,
+            state_holder: self.state_holder.take().into(),
+            is_final_state: self.is_final_state,
             sync_message: self.take_sync_message(),
             sketch: self.take_sketch(),
             skipped: self.skipped,

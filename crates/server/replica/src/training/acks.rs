@@ -44,6 +44,7 @@ pub(crate) fn ack_of(reply: CommandReply) -> Result<Ack, CallError> {
         ack.set_failure(FailureReason::REASON_STALE_LEASE);
     }
     ack.ledger_head = reply.ledger_head;
+    ack.is_repetition = reply.is_repetition;
     ack.set_reason(reply.message);
     Ok(ack)
 }

@@ -3,8 +3,8 @@
 
 use raftgrid_proto::trainers;
 use raftgrid_proto::v1::{
-    AssignmentRow, ContributionRow, JobRow, NextShardsResponse, RoundPhase, RoundRow,
-    ShardAssignment, ShardStep, TaskRow,
+    AssignmentRow, ContributionRow, JobRow, NextShardsResponse, NodeStatus, RoundPhase, RoundRow,
+    ShardAssignment, ShardStep, StateId, TaskRow,
 };
 use raftgrid_state_machine::{Rows, RowsError, views};
 
@@ -31,7 +31,7 @@ pub(crate) fn next_steps(
         && let Some(round) = views::round_of(rows, row.sequence, job.rounds_committed)?
     {
         let shard = trainers::number(&task.get_task().task_id);
-        response.set_step_after_end(step(rows, row, &round, shard)?);
+        response.set_step_after_end(step(rows, row, &round, shard, epoch)?);
     }
     if let Some(step) = response.steps.first() {
         response.set_model(inline_model(rows, row, step.round)?);
@@ -60,7 +60,7 @@ fn steps_of(
         let assignments = views::assignments_of_epoch(rows, job.sequence, number, epoch)?;
         let is_needed = |lease: &&ShardAssignment| !closed || lease.is_verification();
         for lease in open_leases(&assignments, task).filter(is_needed) {
-            steps.push(step(rows, job, &round, lease.shard)?);
+            steps.push(step(rows, job, &round, lease.shard, epoch)?);
         }
     }
     Ok(steps)
@@ -84,40 +84,68 @@ fn open_leases<'row>(
     held.filter(move |lease| lease.task_id == *task_id)
 }
 
+/// Returns the step of a shard, for the attempt with this lease epoch.
 fn step(
     rows: &dyn Rows,
     job: &JobRow,
     round: &RoundRow,
     shard: u32,
+    epoch: u64,
 ) -> Result<ShardStep, RowsError> {
-    let mut previous = views::previous_contribution(rows, job, round.round, shard)?;
+    let previous = views::previous_contribution(rows, job, round.round, shard)?;
+    let has_same_program = previous.position > job.program_position;
     // A loop declares its state, and only a replay shows whether it has forgotten something.
-    let must_replay = job.get_job().pins_shards && previous.position > job.program_position;
-    let (state, replay) = match previous.take_later_state_artifact() {
-        later if later.is_empty() || must_replay => {
-            (previous.get_description().shard_state_artifact.clone(), replay(rows, job, &previous)?)
-        }
-        later => (later, Vec::new()),
+    let must_replay = job.get_job().pins_shards && job.restore_position <= job.program_position;
+    let state = match (has_same_program, must_replay) {
+        (false, _) => previous.state_for_other_program(),
+        (true, true) => previous.first_state(),
+        (true, false) => previous.newest_state(),
     };
-    Ok(ShardStep {
-        shard_state_artifact: state,
-        replay: replay.into(),
-        previous_digest: previous.digest,
+    let mut step = ShardStep {
+        shard_state_artifact: state.artifact.to_owned(),
+        replay: replay(rows, job, &previous, state.age)?.into(),
+        previous_digest: previous.digest.clone(),
         previous_round: previous.round,
+        has_moved: previous.epoch != epoch,
+        has_same_program,
         ..step_without_state(rows, job, round, shard)?
-    })
+    };
+    if state.age > 0 && !must_replay {
+        name_held_state(rows, previous, &mut step)?;
+    }
+    Ok(step)
 }
 
-/// Returns the steps between the state that a contribution names, and the state after it.
+/// Says which state follows the `previous` contribution, and where to ask for it.
+fn name_held_state(
+    rows: &dyn Rows,
+    mut previous: ContributionRow,
+    step: &mut ShardStep,
+) -> Result<(), RowsError> {
+    // A call to a machine that is gone could take longer than the replay.
+    let node = views::get_node(rows, &previous.node_id)?;
+    if node.is_some_and(|node| node.status == NodeStatus::HEALTHY) {
+        step.state_holder = previous.take_description().state_holder;
+    }
+    step.set_held_state(StateId {
+        shard: previous.shard,
+        next_round: previous.round + 1,
+        digest: previous.digest,
+        epoch: previous.epoch,
+        ..StateId::default()
+    });
+    Ok(())
+}
+
+/// Returns the shard's steps in so many `rounds`, up to that of its `last` contribution.
 fn replay(
     rows: &dyn Rows,
     job: &JobRow,
     last: &ContributionRow,
+    rounds: u32,
 ) -> Result<Vec<ShardStep>, RowsError> {
     let mut steps = Vec::new();
-    for number in
-        (last.round + 1).saturating_sub(last.get_description().replayed_rounds.into())..=last.round
-    {
+    for number in (last.round + 1).saturating_sub(rounds.into())..=last.round {
         let contribution = views::contribution_of(rows, job.sequence, number, last.shard)?;
         let accepted = contribution.filter(|row| !row.digest.is_empty());
         if let Some((row, round)) = accepted.zip(views::round_of(rows, job.sequence, number)?) {

@@ -35,6 +35,7 @@ def install() -> None:
     push = Assignment.push
     send_up = WorkerdBackend.push
     put_state = WorkerdBackend.put_state
+    keep_state = WorkerdBackend.keep_state
 
     def load_then(self, *args, **kwargs):
         loaded = load(self, *args, **kwargs)
@@ -47,6 +48,10 @@ def install() -> None:
         artifact = put_state(self, *args, **kwargs)
         reach("python.state-stored")
         return artifact
+
+    def keep_state_then(self, *args, **kwargs):
+        keep_state(self, *args, **kwargs)
+        reach("python.state-stored")
 
     def push_between(self, *args, **kwargs):
         reach("python.before-push")
@@ -71,6 +76,7 @@ def install() -> None:
     Assignment.push = push_between
     WorkerdBackend.push = send_slowly
     WorkerdBackend.put_state = put_state_then
+    WorkerdBackend.keep_state = keep_state_then
 
 
 # A worker also starts Python to check the interpreter. Those processes don't train.

@@ -47,26 +47,41 @@ pub fn location_of(file: &File) -> io::Result<String> {
 /// Opens a sealed file of another process. Fails if there is none at `location` or if the file can
 /// still change.
 pub fn open(location: &str) -> io::Result<File> {
-    let wrong = |why: &str| {
-        io::Error::new(
-            io::ErrorKind::InvalidInput,
-            format!("no sealed file at `{location}`: {why}"),
-        )
-    };
+    let file = open_any(location)?;
+    if !is_sealed(&file) {
+        return Err(not_found(location, "it is not sealed"));
+    }
+    Ok(file)
+}
+
+/// Opens a temporary file of another process, which may still change it. Fails unless it has no
+/// name, and belongs to the user `uid`, if there is one.
+pub fn open_temporary(location: &str, uid: Option<u32>) -> io::Result<File> {
+    let file = open_any(location)?;
+    let found = file.metadata()?;
+    // The location could name a file that the worker keeps for another task.
+    let is_of_worker = location.split(' ').next().map(str::parse) == Some(Ok(std::process::id()));
+    if found.nlink() > 0 || is_of_worker || uid.is_some_and(|uid| uid != found.uid()) {
+        return Err(not_found(location, "it is no temporary file of the task"));
+    }
+    Ok(file)
+}
+
+fn open_any(location: &str) -> io::Result<File> {
     let numbers: Option<Vec<u64>> = location.split(' ').map(|word| word.parse().ok()).collect();
     let Some([pid, descriptor, inode]) = numbers.as_deref() else {
-        return Err(wrong("expected PID FD INODE"));
+        return Err(not_found(location, "expected PID FD INODE"));
     };
     // The process could put a pipe at this descriptor after the check.
     let pinned = Pinned::new(Path::new(&format!("/proc/{pid}/fd/{descriptor}")))?;
     if pinned.metadata()?.ino() != *inode {
-        return Err(wrong("it is another file"));
+        return Err(not_found(location, "it is another file"));
     }
-    let file = pinned.read()?;
-    if !is_sealed(&file) {
-        return Err(wrong("it is not sealed"));
-    }
-    Ok(file)
+    pinned.read()
+}
+
+fn not_found(location: &str, why: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, format!("no shared file at `{location}`: {why}"))
 }
 
 #[cfg(test)]

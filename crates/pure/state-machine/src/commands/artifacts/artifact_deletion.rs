@@ -30,7 +30,7 @@ pub const LOG_KIND: &str = "log";
 /// names it.
 pub const BUNDLE_KIND: &str = "bundle";
 /// The kind of artifacts that are states of shards.
-pub const SHARD_STATE_KIND: &str = "shard-state";
+pub use raftgrid_proto::shard_states::SHARD_STATE_KIND;
 /// The kind of artifacts that are parts of the update of a round.
 pub const UPDATE_KIND: &str = "update";
 /// The kinds of artifacts that tasks store under their own ids.

@@ -3,9 +3,10 @@
 //! Each shard enters the ledger once in a round. Later results for the same shard are compared with
 //! the first one and counted. If they differ, the row of the contribution records them.
 
+use protobuf::Message;
 use raftgrid_proto::limits::{
     ID_BYTES_MAX, METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX, REPLAYED_ROUNDS_MAX,
-    SKETCH_BYTES_MAX, SYNC_MESSAGE_BYTES_MAX,
+    SKETCH_BYTES_MAX, SLICE_PORT_BYTES_MAX, SYNC_MESSAGE_BYTES_MAX,
 };
 use raftgrid_proto::v1::{
     ArtifactRow, ArtifactState, CommandReply, CommitGradient, Comparisons, ContributionRow,
@@ -169,6 +170,8 @@ fn check(command: &CommitGradient) -> Result<(), Fault> {
         return Err(invalid("replayed_rounds", format!("must be at most {REPLAYED_ROUNDS_MAX}")));
     }
     check_bytes("sync_message", description.sync_message.len(), SYNC_MESSAGE_BYTES_MAX)?;
+    let holder_bytes = description.get_state_holder().compute_size() as usize;
+    check_bytes("state_holder", holder_bytes, SLICE_PORT_BYTES_MAX)?;
     check_bytes("sketch", description.sketch.len(), SKETCH_BYTES_MAX)?;
     check_bytes("shard_state_artifact", description.shard_state_artifact.len(), ID_BYTES_MAX)
 }
@@ -189,7 +192,7 @@ pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitGradient) -> Han
 }
 
 fn commit_at(machine: &mut Machine<'_>, command: &CommitGradient, place: Place) -> Handled {
-    let (mut job_row, round, mut contribution) = match place {
+    let (mut job_row, round, contribution) = match place {
         Place::Open(job_row, round, contribution) => (job_row, round, contribution),
         Place::Closed(job_row, why) => return stale(machine, job_row, why),
     };
@@ -197,16 +200,16 @@ fn commit_at(machine: &mut Machine<'_>, command: &CommitGradient, place: Place) 
     let by_winner =
         accepted && contribution.task_id == command.task_id && contribution.epoch == command.epoch;
     let is_own = by_winner || is_state_of_pinned_shard(&job_row, &contribution, command);
+    let again = command.get_description();
+    let has_later_state = contribution.first_state().age > 0
+        && again.replayed_rounds == 0
+        && !again.shard_state_artifact.is_empty();
     let adds_state = is_own
+        && has_later_state
         && contribution.digest == command.digest
-        && trainer_of(machine, &job_row, &command.task_id, command.epoch).is_ok()
-        && shard_states::add_later(
-            machine,
-            &mut job_row,
-            &mut contribution,
-            command.get_description(),
-        )?;
+        && trainer_of(machine, &job_row, &command.task_id, command.epoch).is_ok();
     if adds_state {
+        shard_states::add_later(machine, &mut job_row, &contribution, again)?;
         job_row = JobTable::put_and_count(machine, job_row)?;
     }
     if is_own && contribution.digest == command.digest {
@@ -318,7 +321,7 @@ fn begun_artifact(machine: &Machine<'_>, command: &CommitGradient) -> Result<Art
 
 /// Enters the first valid result of a shard into the ledger.
 fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledger) -> Handled {
-    let description = command.get_description();
+    let description = shard_states::inherit(machine, &ledger.job_row, command)?;
     let is_offer = command.has_holder();
     if is_offer {
         offers::check(command, &ledger.job_row, &ledger.task_row, &ledger.contribution)?;
@@ -462,6 +465,11 @@ fn compare(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledg
     if is_first && is_same_platform && !ledger.job_row.get_job().pins_shards {
         vote(machine, command, &mut ledger, agrees)?;
     }
+    // The state before the first round is that of a new script, which has nothing to forget.
+    let has_tested_a_state = u64::from(ledger.contribution.first_state().age) <= command.round;
+    if agrees && has_tested_a_state {
+        ledger.job_row.restore_position = machine.position.get();
+    }
     if is_equal {
         return confirm(machine, ledger, is_first);
     }
@@ -528,7 +536,7 @@ fn confirm(machine: &mut Machine<'_>, mut ledger: Ledger, is_first: bool) -> Han
         ledger.count_in_kept_rounds(machine, |all| all.equal += 1)?;
     }
     ledger.job_row.mut_job().duplicates += 1;
-    let reply = duplicate(&ledger.contribution);
+    let reply = CommandReply { is_repetition: true, ..duplicate(&ledger.contribution) };
     ledger.write(machine);
     Ok(reply)
 }

@@ -106,14 +106,8 @@ fn of_shard(contributions: &[ContributionRow], shard: u32) -> Option<&Contributi
 /// Returns the newest stored state that a contribution names, and the round of the step that made
 /// it.
 fn newest_state(row: &ContributionRow) -> Option<(u64, &str)> {
-    let description = row.get_description();
-    match row.later_state_artifact.as_str() {
-        "" => Some((
-            row.round.checked_sub(description.replayed_rounds.into())?,
-            &description.shard_state_artifact,
-        )),
-        later => Some((row.round, later)),
-    }
+    let state = row.state_for_other_program();
+    Some((row.round.checked_sub(state.age.into())?, state.artifact))
 }
 
 /// Counts a second computation for a committed round in the kept rounds after it. The caller

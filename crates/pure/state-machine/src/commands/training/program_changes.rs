@@ -26,8 +26,7 @@ pub(crate) fn apply(
             // Its trainer has ended, so it will be withdrawn.
             last = before(job.rounds_committed)?;
         }
-        let must_replay =
-            last.get_description().replayed_rounds > 0 && last.later_state_artifact.is_empty();
+        let must_replay = last.state_for_other_program().age > 0;
         if must_replay && !raftgrid_base::mutant::on("replay_with_new_arguments") {
             let id = &job.job_id;
             let way_out = match job.kept_rounds.last() {

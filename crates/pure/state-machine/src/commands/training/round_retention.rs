@@ -7,7 +7,7 @@
 use raftgrid_proto::v1::{ArtifactState, ContributionRow, JobRow};
 
 use super::{row_cursors, shard_states};
-use crate::commands::artifacts::artifact_deletion::{self, SHARD_STATE_KIND};
+use crate::commands::artifacts::artifact_deletion;
 use crate::error::Fault;
 use crate::keys;
 use crate::limits::{
@@ -17,7 +17,6 @@ use crate::limits::{
 use crate::machine::Machine;
 use crate::read;
 use crate::rows::Table;
-use crate::text_limits::parse_number;
 
 /// Called after a commit, with the numbers of rounds and of models that fit the job's budget.
 pub(super) fn after_commit(
@@ -152,23 +151,7 @@ fn release_states(
     contribution: &ContributionRow,
     next: &ContributionRow,
 ) -> Result<(), Fault> {
-    delete_states(machine, job_row, &shard_states::only_of(contribution, next))
-}
-
-/// Only artifacts of the right kind are deleted, because the names come from a trainer.
-fn delete_states(
-    machine: &mut Machine<'_>,
-    job_row: &JobRow,
-    states: &[&str],
-) -> Result<(), Fault> {
-    for artifact_id in states.iter().copied().filter_map(parse_number) {
-        if read::artifact(&machine.rows, artifact_id)?
-            .is_some_and(|row| row.kind == SHARD_STATE_KIND)
-        {
-            delete_artifact(machine, job_row, artifact_id)?;
-        }
-    }
-    Ok(())
+    shard_states::release(machine, job_row, &shard_states::only_of(contribution, next))
 }
 
 /// Deletes an artifact if the job made it and no longer needs it. Returns its size.

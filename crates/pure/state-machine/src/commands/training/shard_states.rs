@@ -1,15 +1,19 @@
-//! The states that shards keep between rounds (decision 0069). A trainer commits its shard's state
-//! as an artifact, and then names it in one or several contributions.
+//! The states that shards keep between rounds (decision 0069). A state is committed as an
+//! artifact. Then a gradient names it, or its worker adds it to the shard's newest contribution.
+//! Each contribution inherits the newest state of the one before.
 //!
 //! If no accepted contribution names a state, for example because the trainer died, the artifact
 //! expires, or is deleted with its job.
 
+use raftgrid_base::mutant;
 use raftgrid_proto::groups::group_of;
-use raftgrid_proto::v1::{ContributionRow, GradientDescription, JobRow};
+use raftgrid_proto::v1::{
+    ArtifactState, CommitGradient, ContributionRow, GradientDescription, JobRow,
+};
 
 use super::kept_rounds;
 use crate::commands::access::groups;
-use crate::commands::artifacts::artifact_deletion::SHARD_STATE_KIND;
+use crate::commands::artifacts::artifact_deletion::{self, SHARD_STATE_KIND};
 use crate::commands::lookup;
 use crate::error::Fault;
 use crate::machine::Machine;
@@ -21,8 +25,8 @@ use crate::{keys, read, views};
 
 /// Returns the states of a contribution that `other`, of the same shard, doesn't name.
 pub(super) fn only_of<'a>(row: &'a ContributionRow, other: &ContributionRow) -> Vec<&'a str> {
-    fn named(row: &ContributionRow) -> [&str; 2] {
-        [&row.get_description().shard_state_artifact, &row.later_state_artifact]
+    fn named(row: &ContributionRow) -> [&str; 3] {
+        [row.first_state().artifact, &row.later_state_artifact, &row.final_state_artifact]
     }
     named(row)
         .into_iter()
@@ -30,30 +34,74 @@ pub(super) fn only_of<'a>(row: &'a ContributionRow, other: &ContributionRow) -> 
         .collect()
 }
 
-/// Records the state after the step of a contribution, if that names an older one. A trainer that
-/// must stop sends its last gradient again for this. Returns whether the row has changed. The
-/// caller writes the job.
+/// Returns the description of a gradient with the newest stored state of its shard. Its trainer
+/// doesn't know of those that were stored during the step.
+pub(super) fn inherit(
+    machine: &Machine<'_>,
+    job_row: &JobRow,
+    command: &CommitGradient,
+) -> Result<GradientDescription, Fault> {
+    let mut description = command.get_description().clone();
+    if description.replayed_rounds == 0 {
+        return Ok(description);
+    }
+    let previous =
+        views::previous_contribution(&machine.rows, job_row, command.round, command.shard)?;
+    let stored = previous.newest_state();
+    let age = u64::from(stored.age) + command.round - previous.round;
+    if !previous.digest.is_empty() && age < description.replayed_rounds.into() {
+        stored.artifact.clone_into(&mut description.shard_state_artifact);
+        description.replayed_rounds = age as u32;
+    }
+    Ok(description)
+}
+
+/// Records the state after the step of `accepted`, unless the shard has a newer one. A worker sends
+/// the digest of that gradient `again` for this. The caller writes the job.
 pub(super) fn add_later(
     machine: &mut Machine<'_>,
     job_row: &mut JobRow,
-    row: &mut ContributionRow,
+    accepted: &ContributionRow,
     again: &GradientDescription,
-) -> Result<bool, Fault> {
-    let is_needed = row.get_description().replayed_rounds > 0
-        && row.later_state_artifact.is_empty()
-        && row.round + 1 >= job_row.get_job().rounds_committed;
-    if !is_needed || again.replayed_rounds > 0 || again.shard_state_artifact.is_empty() {
-        return Ok(false);
+) -> Result<(), Fault> {
+    let artifact = &again.shard_state_artifact;
+    let end = job_row.get_job().rounds_committed + 1;
+    let mut newest = views::previous_contribution(&machine.rows, job_row, end, accepted.shard)?;
+    let age = newest.round.saturating_sub(accepted.round) as u32;
+    let mut replaced = String::new();
+    if again.is_final_state && age == 0 && newest.final_state_artifact.is_empty() {
+        newest.final_state_artifact.clone_from(artifact);
+    } else if !again.is_final_state && age < newest.newest_state().age {
+        replaced = std::mem::replace(&mut newest.later_state_artifact, artifact.clone());
+        newest.later_state_age = if mutant::on("late_state_counts_as_newest") { 0 } else { age };
+    } else {
+        return Ok(());
     }
-    keep(machine, job_row, &again.shard_state_artifact)?;
-    row.later_state_artifact.clone_from(&again.shard_state_artifact);
-    machine.put(
-        Table::Contribution,
-        keys::contribution(job_row.sequence, row.round, row.shard),
-        &*row,
-    );
-    kept_rounds::add_states(machine, job_row, std::slice::from_ref(row))?;
-    Ok(true)
+    keep(machine, job_row, artifact)?;
+    let key = keys::contribution(job_row.sequence, newest.round, newest.shard);
+    machine.put(Table::Contribution, key, &newest);
+    kept_rounds::add_states(machine, job_row, std::slice::from_ref(&newest))?;
+    if replaced != *artifact {
+        release(machine, job_row, &[&replaced])?;
+    }
+    Ok(())
+}
+
+/// Deletes states, unless a kept round needs them. The names come from a trainer, so it checks
+/// that they are states of this job.
+pub(super) fn release(
+    machine: &mut Machine<'_>,
+    job_row: &JobRow,
+    states: &[&str],
+) -> Result<(), Fault> {
+    for artifact_id in states.iter().copied().filter_map(parse_number) {
+        let Some(row) = read::artifact(&machine.rows, artifact_id)? else { continue };
+        let is_own_state = row.kind == SHARD_STATE_KIND && row.job_sequence == job_row.sequence;
+        if is_own_state && row.state == ArtifactState::ARTIFACT_COMMITTED {
+            artifact_deletion::release(machine, row)?;
+        }
+    }
+    Ok(())
 }
 
 /// Undoes `keep` for a contribution that is withdrawn.

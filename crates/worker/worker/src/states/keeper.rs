@@ -1,0 +1,191 @@
+//! Holds and uploads the states of one attempt.
+
+use std::io::{self, Read};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+use raftgrid_proto::limits::CHUNK_BYTES_MAX;
+use raftgrid_proto::v1::{GetStateRequest, GradientChunk, StateChunk, StateId};
+use slog::{Logger, warn};
+
+use super::file::StateFile;
+use super::queue::{Queue, State, Upload};
+use crate::control_plane::{ControlPlane, ControlPlaneError};
+use crate::limits::{STATE_CHUNK_PAUSE_MS, STATE_LINGER_MS, STATE_POLL_MS};
+use crate::random::random_token;
+use crate::table::TaskContext;
+
+const POLL: Duration = Duration::from_millis(STATE_POLL_MS);
+
+#[derive(Default)]
+struct Shared {
+    queue: Queue,
+    /// The round whose sync needs the link.
+    syncing_round: Option<u64>,
+}
+
+pub struct Keeper {
+    /// Lets other workers read the states at the slice port.
+    pub token: String,
+    pub(super) task: Arc<TaskContext>,
+    control_plane: Arc<dyn ControlPlane>,
+    logger: Logger,
+    shared: Mutex<Shared>,
+    changed: Condvar,
+}
+
+impl Keeper {
+    pub(super) fn new(
+        task: Arc<TaskContext>,
+        control_plane: Arc<dyn ControlPlane>,
+        logger: Logger,
+    ) -> Self {
+        let token = random_token();
+        Self {
+            token,
+            task,
+            control_plane,
+            logger,
+            shared: Mutex::default(),
+            changed: Condvar::new(),
+        }
+    }
+
+    /// Takes the newest state of a shard.
+    pub fn keep(&self, id: StateId, file: StateFile) {
+        self.shared.lock().queue.add(StateId { epoch: self.task.epoch, ..id }, file);
+        self.changed.notify_all();
+    }
+
+    /// Slows the uploads, because the gradients of this round need the link.
+    pub fn begin_sync(&self, round: u64) {
+        self.shared.lock().syncing_round = Some(round);
+    }
+
+    /// Lets the uploads have the link, because the trainer computes again.
+    pub fn end_sync(&self) {
+        self.shared.lock().syncing_round = None;
+        self.changed.notify_all();
+    }
+
+    /// Ends the sync if the trainer needs no new model for a step of this round.
+    pub fn note_step(&self, round: u64) {
+        if self.shared.lock().syncing_round == Some(round) {
+            self.end_sync();
+        }
+    }
+
+    /// Returns the artifact of the shard's newest state, or `None` if it isn't stored in time.
+    /// Fails if its upload has failed, or if there is no such state.
+    pub fn await_upload(
+        &self,
+        shard: u32,
+        timeout: Duration,
+    ) -> Result<Option<String>, ControlPlaneError> {
+        self.end_sync();
+        let deadline = Instant::now() + timeout;
+        let missing = || ControlPlaneError::NotFound(format!("a state of shard {shard}"));
+        let mut shared = self.shared.lock();
+        loop {
+            if let Upload::Ended(result) = &shared.queue.newest(shard).ok_or_else(missing)?.upload {
+                return result.clone().map(Some);
+            }
+            if self.changed.wait_until(&mut shared, deadline).timed_out() {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// Returns a part of a state, or an empty chunk if it doesn't have that state.
+    pub fn read(&self, request: &GetStateRequest) -> io::Result<StateChunk> {
+        let id = request.get_id();
+        let shared = self.shared.lock();
+        let Some(file) = shared.queue.find(id).map(|state| state.file.clone()) else {
+            let newest = shared.queue.newest(id.shard);
+            let is_next = newest.is_none_or(|state| state.id.next_round < id.next_round);
+            let is_expected = is_next && !self.task.is_fenced();
+            return Ok(StateChunk { is_expected, ..StateChunk::default() });
+        };
+        drop(shared);
+        let mut chunk = StateChunk { total_bytes: file.total_bytes(), ..StateChunk::default() };
+        file.reader(request.offset).take(CHUNK_BYTES_MAX as u64).read_to_end(&mut chunk.data)?;
+        Ok(chunk)
+    }
+
+    /// Uploads states while the attempt runs. Returns when no other trainer needs them.
+    pub(super) fn run(&self) {
+        while !self.task.is_fenced() {
+            let Some(state) = self.next_upload() else { continue };
+            let result = self.store(&state);
+            if let Err(error) = &result {
+                warn!(self.logger, "the state of a shard isn't stored";
+                    "task" => &self.task.task_id, "shard" => state.id.shard, "error" => %error);
+            }
+            if self.task.is_fenced() {
+                // The ledger takes no state from an attempt that has ended.
+                break;
+            }
+            self.shared.lock().queue.end_upload(&state, result);
+            self.changed.notify_all();
+        }
+        let has_only_copy = self.shared.lock().queue.next_upload().is_some();
+        if has_only_copy {
+            std::thread::sleep(Duration::from_millis(STATE_LINGER_MS));
+        }
+    }
+
+    /// Returns `None` after a short wait if none is due.
+    fn next_upload(&self) -> Option<State> {
+        let mut shared = self.shared.lock();
+        self.changed.wait_while_for(&mut shared, |it| it.queue.next_upload().is_none(), POLL);
+        shared.queue.next_upload().cloned()
+    }
+
+    /// Uploads a state, and adds it to the gradient that it follows. Returns its artifact.
+    fn store(&self, state: &State) -> Result<String, ControlPlaneError> {
+        let task = &self.task;
+        let id = &state.id;
+        let artifact = self.retry(|| {
+            let mut body = state.file.reader(0);
+            self.control_plane
+                .put_state(&task.job_id, id.shard, &mut body, &|| self.yield_to_sync())
+        })?;
+        if id.digest.is_empty() {
+            return Ok(artifact);
+        }
+        let again = GradientChunk {
+            job_id: task.job_id.clone(),
+            task_id: task.task_id.clone(),
+            worker_id: task.node_id.clone(),
+            lease_epoch: task.epoch,
+            round: id.next_round.saturating_sub(1),
+            shard: id.shard,
+            offered_digest: id.digest.clone(),
+            shard_state_artifact: artifact.clone(),
+            ..GradientChunk::default()
+        };
+        self.retry(|| self.control_plane.send_gradients(&again, &mut io::empty()))?;
+        Ok(artifact)
+    }
+
+    fn yield_to_sync(&self) {
+        let pause = Duration::from_millis(STATE_CHUNK_PAUSE_MS);
+        let is_syncing = |it: &mut Shared| it.syncing_round.is_some() && !self.task.is_fenced();
+        self.changed.wait_while_for(&mut self.shared.lock(), is_syncing, pause);
+    }
+
+    fn retry<T>(
+        &self,
+        attempt: impl Fn() -> Result<T, ControlPlaneError>,
+    ) -> Result<T, ControlPlaneError> {
+        loop {
+            match attempt() {
+                Err(error) if error.retryable() && !self.task.is_fenced() => {
+                    std::thread::sleep(POLL)
+                }
+                result => return result,
+            }
+        }
+    }
+}

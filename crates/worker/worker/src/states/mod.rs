@@ -1,0 +1,69 @@
+//! Holds the newest states of shards outside of their trainers, and uploads them (decision 0069).
+//!
+//! So a shard needs no replay when its trainer crashes, when it moves, or when it is verified.
+
+mod file;
+mod keeper;
+mod queue;
+
+use std::io;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use sha2::{Digest, Sha256};
+use slog::Logger;
+
+pub use file::StateFile;
+pub use keeper::Keeper;
+
+use crate::control_plane::{ControlPlane, control_plane_of};
+use crate::table::TaskContext;
+
+/// The keepers of all attempts with states, also of those that have just ended.
+#[derive(Default)]
+pub struct Keepers {
+    all: Mutex<Vec<Arc<Keeper>>>,
+}
+
+impl Keepers {
+    /// Returns the keeper of an attempt, and starts it if there is none. Fails if the machine has
+    /// no thread for it.
+    pub fn start(
+        self: &Arc<Self>,
+        task: &Arc<TaskContext>,
+        control_plane: &Arc<dyn ControlPlane>,
+        logger: &Logger,
+    ) -> io::Result<Arc<Keeper>> {
+        let mut all = self.all.lock();
+        if let Some(keeper) = all.iter().find(|keeper| Arc::ptr_eq(&keeper.task, task)) {
+            return Ok(keeper.clone());
+        }
+        let control_plane = control_plane_of(control_plane, &task.lease());
+        let keeper = Arc::new(Keeper::new(task.clone(), control_plane, logger.clone()));
+        let keepers = self.clone();
+        let running = keeper.clone();
+        std::thread::Builder::new().name("states".to_owned()).spawn(move || {
+            running.run();
+            keepers.all.lock().retain(|other| !Arc::ptr_eq(other, &running));
+        })?;
+        all.push(keeper.clone());
+        Ok(keeper)
+    }
+
+    /// Returns the keeper of the attempt with this lease epoch, if it is of the job of `task`.
+    pub fn find(&self, task: &TaskContext, epoch: u64) -> Option<Arc<Keeper>> {
+        let is_wanted = |other: &TaskContext| {
+            other.epoch == epoch
+                && other.job_id == task.job_id
+                && other.job_created_at_ms == task.job_created_at_ms
+        };
+        self.all.lock().iter().find(|keeper| is_wanted(&keeper.task)).cloned()
+    }
+
+    /// Returns the keeper to which the token of a slice port belongs.
+    pub fn by_token(&self, token: &[u8]) -> Option<Arc<Keeper>> {
+        // Digests are compared, so that the time says nothing about a token.
+        let wanted = Sha256::digest(token);
+        self.all.lock().iter().find(|keeper| Sha256::digest(&keeper.token) == wanted).cloned()
+    }
+}

@@ -1,0 +1,36 @@
+"""What the backends without a worker have in common."""
+
+from __future__ import annotations
+
+from typing import Optional
+
+from .._tensors.tensor_file import File
+from .backend import StateId, StepInfo
+from .snapshot import Snapshot
+
+_NOT_STORED = "not stored"
+
+
+class SoleTrainer:
+    """No other trainer takes over from this process, so it stores no state and loses no step."""
+
+    def put_state(self, file: File, shard: int) -> str:
+        return _NOT_STORED
+
+    def keep_state(self, name: StateId, state: Snapshot) -> None:
+        return None
+
+    def await_state(self, shard: int) -> str:
+        return _NOT_STORED
+
+    def get_held_state(self, name: StateId) -> Optional[Snapshot]:
+        return None
+
+    def name_final_state(self, step: StepInfo, artifact: str) -> None:
+        return None
+
+    def send_digest(self, round: int, shard: int, digest: bytes, sketch: bytes) -> None:
+        return None
+
+    def is_assigned(self, step: StepInfo) -> bool:
+        return True
