@@ -40,6 +40,7 @@ def attach(
     every: int = EVERY_DEFAULT,
     outer: Optional[Optimizer] = None,
     bits: int = 32,
+    delay: int = 0,
     trained_later: Any = (),
     split: bool = True,
     **named: Any,
@@ -49,13 +50,13 @@ def attach(
 
     Args:
         split: False if `train_dataset` has only this shard's rows already, as at a site.
-        every, outer, bits, trained_later, named: see `raftgrid.Run`. An evaluation or a save also
-            ends a round.
+        every, outer, bits, delay, trained_later, named: see `raftgrid.Run`. An evaluation or a
+            save also ends a round.
 
     Raises:
         ScriptRefused: a setting of the `Trainer` or of the job can't work.
     """
-    return TrainerRun(trainer, every, Averaging(outer, bits, trained_later), split, named)
+    return TrainerRun(trainer, every, Averaging(outer, bits, trained_later, delay), split, named)
 
 
 class TrainerRun(Shard, TrainerCallback):
@@ -283,6 +284,7 @@ class TrainerRun(Shard, TrainerCallback):
 
     def on_step_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         self._updates += 1
+        self._merge_if_due()
         self._is_model_synced = False
         if state.global_step >= state.max_steps:
             self._average(Kind.END)
@@ -296,7 +298,7 @@ class TrainerRun(Shard, TrainerCallback):
     def on_epoch_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         self._follow_main_shard(state, control)
         if control.should_training_stop:
-            if self._updates:
+            if self._has_own_model:
                 self._average(Kind.EVALUATION)
         elif control.should_evaluate or control.should_save:
             self._average(Kind.EPOCH)
@@ -311,7 +313,7 @@ class TrainerRun(Shard, TrainerCallback):
             self.record(**{name: value for name, value in logs.items() if type(value) is float})
             return
         # This is the last hook before the Trainer loads its best model.
-        if self._updates:
+        if self._has_own_model:
             self._average(Kind.END)
         self._keep_final(self._place())
 

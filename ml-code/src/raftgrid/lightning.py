@@ -75,7 +75,7 @@ class Rounds(Shard, Callback):
 
     Args:
         model: the `LightningModule`, with all its layers. `configure_model` may shard them.
-        every, outer, bits, trained_later, named: see `raftgrid.Run`.
+        every, outer, bits, delay, trained_later, named: see `raftgrid.Run`.
 
     Raises:
         ScriptRefused: a setting of the `Trainer` or of the job can't work. `fit` raises it too.
@@ -88,10 +88,13 @@ class Rounds(Shard, Callback):
         every: int = EVERY_DEFAULT,
         outer: Optional[Optimizer] = None,
         bits: int = 32,
+        delay: int = 0,
         trained_later: Any = (),
         **named: Any,
     ) -> None:
-        super().__init__(every, Averaging(outer, bits, trained_later), {"model": model, **named})
+        super().__init__(
+            every, Averaging(outer, bits, trained_later, delay), {"model": model, **named}
+        )
         self.checkpoint: Optional[str] = None
         """Pass it to `fit` as `ckpt_path`. It is None at the first start."""
         self._cursor: Optional[Cursor] = None
@@ -319,6 +322,8 @@ class Rounds(Shard, Callback):
     def on_train_batch_end(self, trainer: Any, *_: Any) -> None:
         has_stepped = trainer.global_step != self._global_step
         self._updates += has_stepped
+        self._merge_if_due()
+        trainer.should_stop = trainer.should_stop or self._has_ended
         self._global_step = trainer.global_step
         if 0 <= trainer.max_steps <= trainer.global_step:
             self._end_epoch(trainer, Kind.END)
@@ -331,11 +336,11 @@ class Rounds(Shard, Callback):
 
     def on_validation_start(self, trainer: Any, pl_module: Any) -> None:
         self._has_validated = True
-        if self._updates:
+        if self._has_own_model:
             self._end_round(trainer, Kind.EVALUATION)
 
     def on_train_epoch_end(self, trainer: Any, pl_module: Any) -> None:
-        if trainer.should_stop and self._updates:
+        if trainer.should_stop and self._has_own_model:
             self._end_round(trainer, Kind.EVALUATION)
         elif not trainer.should_stop and not self._has_ended_epoch:
             self._end_epoch(trainer, Kind.EPOCH)

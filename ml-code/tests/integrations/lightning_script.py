@@ -63,6 +63,7 @@ class ShardedModule(Module):
 def script(ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, **traps):
     """traps: `noise`, `plateau`, `patience`, `resumes`, `frozen`, `loader`, `dirpath`,
     `accumulation`, `mesh` for a `ModelParallelStrategy`, and arguments of the `Trainer`."""
+    delay = traps.pop("delay", 0)
     L.seed_everything(1)
     if mesh := traps.pop("mesh", None):
         traps["strategy"] = ModelParallelStrategy(*mesh)
@@ -78,7 +79,7 @@ def script(ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, *
     loader = DataLoader(data, **options)
     checkpoint = None
     if ported:
-        run = Rounds(model, every=every)
+        run = Rounds(model, every=every, delay=delay)
         loader = run.loader(DataLoader(run.shard_of(data), **options))
         callbacks.append(run)
         checkpoint = run.checkpoint if traps.pop("resumes", True) else None

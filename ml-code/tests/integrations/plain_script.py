@@ -9,7 +9,9 @@ from toy_training import Classifier, Points, device, note, save_whole
 import raftgrid
 
 
-def script(ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, seed=1, **traps):
+def script(
+    ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, seed=1, delay=0, **traps
+):
     """traps: `noise`, `accumulation`, `forgets`, `ddp`, and arguments of the loader."""
     torch.manual_seed(seed)
     model = Classifier(dtype, dropout=0.0 if sgd else 0.2).to(device())
@@ -25,7 +27,7 @@ def script(ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, s
     state = {}
     if ported:
         declared = None if forgets == "optimizer" else optimizer
-        run = raftgrid.Run(model, declared, every=every, scheduler=scheduler)
+        run = raftgrid.Run(model, declared, every=every, delay=delay, scheduler=scheduler)
         data = run.shard_of(data)
         state = {} if forgets == "best" else run.state
     syncs_at_end = traps.pop("syncs_at_end", False)

@@ -19,6 +19,7 @@ import toy_training, torch
 
 options = ast.literal_eval(sys.argv[2])
 mark = options.pop("mark", None)
+dies_at = options.pop("dies_at", None)
 puts = options.pop("puts", False)
 if options.pop("has_own_rows", False):
     options["rows"] = 40 + int(os.environ["RAFTGRID_TASK"][-1])
@@ -31,6 +32,8 @@ def before_forward(module, _):
             sys.excepthook = sys.__excepthook__
         if puts:
             torch.zeros(2).put_(torch.tensor([0]), torch.ones(1))
+        if len(batches) == dies_at and os.environ["RAFTGRID_TASK"].endswith("0"):
+            os.kill(os.getpid(), signal.SIGKILL)
         if mark and len(batches) == 5 and not Path(mark).exists():
             Path(mark).touch()
             os.kill(os.getpid(), signal.SIGKILL)
@@ -91,6 +94,20 @@ def test_a_loop_pauses_at_its_limit_gets_more_epochs_and_survives_a_kill(trainin
     trainings.assert_output_equals(job, jobs.port(script, 2, epochs=4).folders[0])
     assert Path(trainings.mark).exists()
     assert trainings.grid.json("job", "audit", "parts")["reproducible"] == "yes"
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("delay", [0, 2])
+def test_only_the_first_restart_replays_on_purpose_and_none_changes_a_bit(trainings, jobs, delay):
+    from plain_script import script
+
+    options = dict(rows=96, epochs=2, delay=delay)
+    job = trainings.train(f"restarts-{delay}", "--shards", 2, dies_at=12, **options)
+    trainings.assert_output_equals(job, jobs.port(script, 2, **options).folders[0])
+    audit = trainings.grid.json("job", "audit", job["job"])
+    assert job["tasks"][0]["attempt"] >= 3
+    assert (audit["reproducible"], audit["compared"]) == ("yes", 1)
+    trainings.grid.run("job", "replay", job["job"], "--round", 2, "--shard", 1)
 
 
 @pytest.mark.campaign

@@ -50,6 +50,7 @@ def allow_fsdp_on_cpus():
 def script(ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, **traps):
     """traps: `noise`, `streams`, `collator`, `patience`, `resumes`, `frozen`, and training
     arguments."""
+    delay = traps.pop("delay", 0)
     if traps.get("fsdp"):
         allow_fsdp_on_cpus()
     set_seed(1)
@@ -62,7 +63,7 @@ def script(ported, dtype=torch.float32, rows=40, every=3, sgd=False, epochs=3, *
     resumes = traps.pop("resumes", True)
     args = TrainingArguments(num_train_epochs=epochs, **SETTINGS | (SGD if sgd else {}) | traps)
     trainer = Trainer(model, args, collator, data, Points(32, seed=1), callbacks=callbacks)
-    checkpoint = attach(trainer, every=every).checkpoint if ported else None
+    checkpoint = attach(trainer, every=every, delay=delay).checkpoint if ported else None
     trainer.train(resume_from_checkpoint=checkpoint if resumes else None)
     for entry in trainer.state.log_history:
         if "eval_loss" in entry:

@@ -2,23 +2,30 @@
 
 A replay is an ordinary run. At the sync of a committed round, the process sends only its digest,
 which the ledger compares, and then loads the model that the job has made.
+
+A sync has two halves: the shard sends its weights, and receives the next step. With a delay, the
+script makes the first updates of that step between them (decision 0085).
 """
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import zlib
 from collections import deque
-from typing import List, Optional, Tuple
+from dataclasses import dataclass
+from typing import Callable, List, Optional, Tuple
 
 from .._common.limits import NEGLIGIBLE_WEIGHT
 from .._generated import exit_code
-from .._tensors.tensor_file import Params
+from .._tensors.tensor_file import File, Params
 from .._trainer.backend import GradientInfo, Outcome, StepInfo, StoredState
 from .._trainer.drain import Drain
+from .._trainer.replay_backend import ReplayBackend
+from .._trainer.snapshot import Snapshot
 from .._trainer.trainer import Trainer
 from ..errors import ScriptRefused
-from . import _messages
+from . import _background, _messages
 from ._journal import Journal
 from ._messages import Message
 from ._parts import Parts
@@ -27,6 +34,17 @@ from ._uploads import Uploads
 from ._weights import Contribution, Weights
 
 _log = logging.getLogger("raftgrid")
+
+
+@dataclass
+class _Sync:
+    """A sync whose first half is done."""
+
+    own: Message
+    next_step: Optional[Callable[[], StepInfo]] = None
+    """Waits for the next step. Only rank 0 has it, and only if the ledger lacks this gradient."""
+    next_state: Optional[Parts] = None
+    """The state of the next round, if the script has reached a place for it."""
 
 
 class Rounds:
@@ -39,6 +57,7 @@ class Rounds:
         self._island = trainer.island
         assigned = self._island.from_first(self._next_step)
         self.stopwatch = Stopwatch()
+        self._delayed: Optional[_Sync] = None
         self._uploads = Uploads(self._backend, assigned)
         self.journal, replay = self._island.from_first(lambda: self._download(assigned))
         self._steps = deque([*replay, assigned])
@@ -58,11 +77,14 @@ class Rounds:
 
     @property
     def is_replay(self) -> bool:
-        return len(self._steps) > 1 or self.round < self._step.round
+        """Whether the job has committed the round that the script computes."""
+        return self.round + (self._delayed is not None) < self._steps[-1].round
 
     @property
     def has_state(self) -> bool:
         """Whether a new process could begin in the current round."""
+        if self._delayed is not None:
+            return self._delayed.next_state is not None
         return self.journal.round == self.round and self._is_own_state and bool(self.journal.state)
 
     def load_model(self) -> None:
@@ -72,10 +94,29 @@ class Rounds:
 
     def keep(self, state: Parts) -> None:
         """Takes a state of the current round."""
+        if self._delayed is not None:
+            self._keep_early(self._delayed, state)
+            return
         self.journal = Journal(self.round, state)
         self._is_own_state = True
         if self._island.rank == 0 and not self.is_replay:
             self._uploads.offer(self._step, self.journal.file_of_state())
+
+    def _keep_early(self, sync: _Sync, state: Parts) -> None:
+        """The worker gets the state as soon as its round has begun."""
+        sync.next_state = state
+        wait_for_step = sync.next_step
+        if wait_for_step is None:
+            return
+        journal = Journal(self.round + 1, state)
+
+        def offer() -> StepInfo:
+            step = wait_for_step()
+            if step.round == journal.round:
+                self._uploads.offer(step, journal.file_of_state())
+            return step
+
+        sync.next_step = _background.start(offer)
 
     def keep_final(self, state: Parts) -> None:
         """Stores the state behind a loop, for a script with more epochs. No restart uses it: the
@@ -89,8 +130,7 @@ class Rounds:
         """Ends the round, and loads the next model. Returns the messages of all shards, or None if
         the job has ended without this sync. Raises ScriptRefused."""
         has_changed = False
-        while messages := self._exchange(own, metrics_json):
-            _messages.check(messages)
+        while messages := self._receive(self._send(own, metrics_json)):
             has_changed |= any(each.updates for each in messages)
             if not _messages.must_wait(own.kind, messages):
                 break
@@ -100,16 +140,65 @@ class Rounds:
             self._hand_over()
         if has_changed or messages is None:
             self._final_artifact = ""
-            self.load_model()
+            with self.stopwatch.paused():
+                self.load_model()
         elif self._final_artifact:
             self._backend.name_final_state(self._step, self._final_artifact)
-        self.stopwatch.take_step_s()
         return messages
 
-    def _exchange(self, own: Message, metrics_json: str) -> Optional[List[Message]]:
+    def begin_sync(self, own: Message, metrics_json: str) -> None:
+        """Ends the round without waiting for the next model. Call `merge` before the next sync."""
+        self._final_artifact = ""
+        # `gridctl job replay` ends its process inside of the last push.
+        overlaps = not isinstance(self._backend, ReplayBackend)
+        self._delayed = self._send(own, metrics_json, overlaps)
+
+    def merge(self, has_updates: bool) -> Optional[List[Message]]:
+        """Waits for the next model, and merges the script's own with it. Returns what `sync` does,
+        or no messages if an earlier process has begun this sync."""
+        sync = self._delayed
+        self._delayed = None
+        messages = [] if sync is None else self._receive(sync)
+        with self.stopwatch.paused():
+            if messages is None:
+                self._hand_over()
+            elif sync is not None and sync.next_state is not None:
+                self.keep(sync.next_state)
+            if has_updates and messages is not None:
+                self.journal.note_loaded(self.round)
+                self.weights.merge(self._model(self.round))
+            else:
+                self.load_model()
+        return messages
+
+    def await_push(self) -> None:
+        """Call it at the end of the script, so that its last sync counts however long it takes."""
+        if self._delayed is not None and self._delayed.next_step is not None:
+            with contextlib.suppress(SystemExit):
+                self._delayed.next_step()
+
+    def _send(self, own: Message, metrics_json: str, overlaps: bool = False) -> _Sync:
+        sync = _Sync(own)
+        step = self._step
+        if self.round < step.round or step.is_after_end:
+            return sync
+        if step.gradient_digest:
+            self.stopwatch.count_as_repeated()
+        compute_s = self.stopwatch.take_step_s()
+        with self.stopwatch.paused():
+            result = self.weights.contribution(step) if own.updates else self.weights.unchanged()
+            if step.gradient_digest:
+                self._island.from_first(lambda: self._compare(result))
+            elif self._island.rank == 0:
+                info = self._describe(result, own, metrics_json, compute_s)
+                sync.next_step = self._start_push(result.file, info, overlaps)
+        return sync
+
+    def _receive(self, sync: _Sync) -> Optional[List[Message]]:
+        own = sync.own
         if self.round == self._step.round:
             if not self._step.is_after_end:
-                self._finish_step(own, metrics_json)
+                self._advance(sync)
             if self.round == self._step.round:
                 return None
             self.journal.messages.append(list(map(Message.decode, self._step.sync_messages)))
@@ -122,40 +211,40 @@ class Rounds:
                 "enumerate, and let no sync depend on the time"
             )
         self.round += 1
+        _messages.check(messages)
         return messages
 
-    def _finish_step(self, own: Message, metrics_json: str) -> None:
-        weights = self.weights
-        result = weights.contribution(self._step) if own.updates else weights.unchanged()
-        if self._step.gradient_digest:
-            self._island.from_first(lambda: self._compare(result))
-        else:
-            later = self._island.from_first(lambda: self._push(result, own, metrics_json))
-            self._steps.append(later)
+    def _advance(self, sync: _Sync) -> None:
+        def wait() -> StepInfo:
+            assert sync.next_step is not None
+            return sync.next_step()
+
+        if not self._step.gradient_digest:
+            with self.stopwatch.paused():
+                self._steps.append(self._island.from_first(wait))
         self._steps.popleft()
 
     def _compare(self, result: Contribution) -> None:
         step = self._step
         digest = result.file.sha256()
         self._backend.send_digest(step.round, step.shard, digest, result.sketch)
-        self.stopwatch.count_as_repeated()
         if digest != step.gradient_digest:
             _log.warning("raftgrid: the replay of round %d differs from the ledger", step.round)
             if self._backend.is_paused():
                 raise SystemExit(exit_code.CANCELLED)
 
-    def _push(self, result: Contribution, own: Message, metrics_json: str) -> StepInfo:
-        """Returns the next step."""
+    def _describe(
+        self, result: Contribution, own: Message, metrics_json: str, compute_s: float
+    ) -> GradientInfo:
         step = self._step
         # Even float64 keeps its bits with a weight of 1.
         weight = own.updates if step.num_shards > 1 else min(own.updates, 1)
         change = zlib.crc32(result.sketch) if any(result.sketch) else 0
-        compute_s = self.stopwatch.take_step_s()
         state = self._uploads.for_gradient(step)
         if state is None:
             file = self.journal.file_with_rounds(self._model)
             state = StoredState(self._backend.put_state(file, step.shard), 1)
-        info = GradientInfo(
+        return GradientInfo(
             weight or NEGLIGIBLE_WEIGHT,
             metrics_json,
             state,
@@ -165,9 +254,26 @@ class Rounds:
             sync_message=own._replace(change=change).encode(),
             repeated_s=self.stopwatch.take_repeated_s(),
         )
+
+    def _start_push(self, file: File, info: GradientInfo, overlaps: bool) -> Callable[[], StepInfo]:
+        if not overlaps:
+            step = self._push(file, info)
+            return lambda: step
+        copy = Snapshot.copy_of(file)  # the next update changes the script's tensors
+
+        def push_and_fetch() -> StepInfo:
+            step = self._push(copy, info)
+            self._trainer.model(step.model_version, step.model_digest)
+            return step
+
+        return _background.start(push_and_fetch)
+
+    def _push(self, file: File, info: GradientInfo) -> StepInfo:
+        """Returns the next step."""
+        step = self._step
         # A trainer gets its step again if the leader has withdrawn the gradient.
         while step.round == self.round and not step.is_after_end:
-            pushed = self._backend.push(step, result.file, info)
+            pushed = self._backend.push(step, file, info)
             if pushed.outcome is Outcome.REJECTED:
                 raise ScriptRefused(f"round {step.round} was rejected: {pushed.reason}")
             step = self._next_step()

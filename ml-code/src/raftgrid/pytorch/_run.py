@@ -79,6 +79,9 @@ class Run(Shard):
         outer: makes the next model from the shards' mean change, such as `raftgrid.DiLoCo()`. The
             default is the mean of their models, weighted by their updates.
         bits: 32, 16, 8 or 4 for each weight in a sync.
+        delay: updates that a shard makes during a sync, from 0 to `every` - 1. It then takes the
+            mean of its own model and the job's. The bits don't depend on how long the sync takes.
+            Source: Douillard et al., "Streaming DiLoCo", 2025, arXiv:2501.18512.
         trained_later: layers or parameters of `model` that are frozen now, and change later.
 
     Raises:
@@ -94,12 +97,13 @@ class Run(Shard):
         every: int = EVERY_DEFAULT,
         outer: Optional[Optimizer] = None,
         bits: int = 32,
+        delay: int = 0,
         trained_later: Any = (),
         **named: Any,
     ) -> None:
         numbered = {f"argument_{number}": each for number, each in enumerate(objects, 2)}
         declared = {"model": model, **numbered, **named}
-        super().__init__(every, Averaging(outer, bits, trained_later), declared)
+        super().__init__(every, Averaging(outer, bits, trained_later, delay), declared)
         self.position = 0
         """The number of the current batch in its loop, from 0. Unlike `enumerate`, it is right
         after a crash."""
@@ -241,7 +245,7 @@ class Run(Shard):
             )
         # Its code has trained without `batches`, or has left them early.
         self._has_unsynced_batches |= self._scopes[-1].loops == 0
-        if self._has_unsynced_batches or self._updates:
+        if self._has_unsynced_batches or self._has_own_model:
             self._sync(Kind.EPOCH)
 
     def _batches(self, loader: Any) -> Iterator[Any]:
@@ -324,6 +328,7 @@ class Run(Shard):
             self._keep_pending_state()
             if not self._declared.optimizers:
                 self._updates += 1
+            self._merge_if_due()
             has_synced = self._updates >= self._every and cursor.fetched != length
             if has_synced:
                 self._sync(Kind.STEPS)
@@ -333,9 +338,10 @@ class Run(Shard):
             self._keep(self._pending_state)
             self._pending_state = None
 
-    def _exchange(self, own: Message) -> List[Message]:
+    def _merge(self) -> None:
+        """Each sync begins here, so its gradient can name the state of this round."""
         self._keep_pending_state()
-        return super()._exchange(own)
+        super()._merge()
 
     def _watch(self, optimizers: List[Any]) -> None:
         for optimizer in optimizers:

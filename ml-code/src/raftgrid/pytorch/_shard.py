@@ -46,6 +46,8 @@ class Shard:
         self._rounds: Optional[Rounds] = None
         self._updates = 0
         """Since the last sync of the model."""
+        self._awaits_merge = False
+        """The model of the last sync is still on its way, because of the delay."""
         self._has_ended = False
         """The job has ended before this script's loop."""
         self._target: Optional[Dict[str, Any]] = None
@@ -61,6 +63,11 @@ class Shard:
         with self._refusals():
             if not isinstance(every, int) or every < 1:
                 raise ScriptRefused(f"every is {every!r}: it must be a whole number above 0")
+            if not isinstance(averaging.delay, int) or not 0 <= averaging.delay < every:
+                raise ScriptRefused(
+                    f"delay is {averaging.delay!r}: use a whole number from 0 to {every - 1}, "
+                    f"because `every` is {every}"
+                )
             averaging.rule()
             for name, value in declared.items():
                 self._declared.add(name, value)
@@ -156,15 +163,30 @@ class Shard:
 
     def _average(self, kind: Kind, epoch: Sequence[int] = ()) -> List[Message]:
         """Replaces the model by the job's next one. Returns what `_exchange` does."""
+        self._merge()
         is_first_round = self._rounds is not None and self._rounds.round == 0
         # At other syncs, the shards may be in different passes.
         stream = self._stream if is_first_round or kind is Kind.EPOCH else None
         first_row = stream.first_row() if stream else None
         messages = self._exchange(Message(kind, self._updates, epoch=epoch, first_row=first_row))
         self._updates = 0
-        for warning in _messages.warnings(messages):
-            self._warn_once(warning)
         return messages
+
+    @property
+    def _has_own_model(self) -> bool:
+        """Whether the script's model isn't one of the job's."""
+        return self._updates > 0 or self._awaits_merge
+
+    def _merge_if_due(self) -> None:
+        """Call it after each update."""
+        if self._updates >= self._averaging.delay:
+            self._merge()
+
+    def _merge(self) -> None:
+        if self._rounds is not None and self._awaits_merge:
+            self._awaits_merge = False
+            with self._refusals():
+                self._note_result(self._rounds.merge(has_updates=self._updates > 0))
 
     def _check_loader(self, loader: Any) -> None:
         """The generators of a loader's workers are in other processes. Those that end with each
@@ -182,16 +204,34 @@ class Shard:
             _log.warning("raftgrid: %s", text)
 
     def _exchange(self, own: Message) -> List[Message]:
-        """Returns the messages of all shards, or only `own` if there are no more rounds."""
+        """Returns the messages of all shards, or only `own` if it doesn't wait for them."""
         if self._rounds is None:
             return [own]
+        self._merge()
         if self._has_ended:
             if own.updates:  # the rest of a batch that has called `sync`
                 self._rounds.load_model()
             return [own]
         metrics = self._take_metrics()
+        sent = own._replace(data=self._fingerprint or ())
         with self._refusals():
-            messages = self._rounds.sync(own._replace(data=self._fingerprint or ()), metrics)
+            if own.kind is Kind.STEPS and self._has_delay:
+                self._rounds.begin_sync(sent, metrics)
+                self._awaits_merge = True
+                return [own]
+            messages = self._rounds.sync(sent, metrics)
+        self._note_result(messages)
+        return messages or [own]
+
+    @property
+    def _has_delay(self) -> bool:
+        """A single shard has nothing to merge, and keeps the bits of its script."""
+        return self._averaging.delay > 0 and self.num_shards > 1
+
+    def _note_result(self, messages: Optional[List[Message]]) -> None:
+        assert self._rounds is not None
+        for warning in _messages.warnings(messages) if messages else ():
+            self._warn_once(warning)
         if messages is None:
             self._has_ended = True
             _log.warning(
@@ -200,7 +240,6 @@ class Shard:
                 self.shard,
                 self._rounds.round,
             )
-        return messages or [own]
 
     def _take_metrics(self) -> str:
         means = {name: _mean(values) for name, values in self._metrics.items()}
@@ -219,7 +258,7 @@ class Shard:
         """
         assert self._rounds is not None
         with self._rounds.stopwatch.paused():
-            return self._copy_state(place, with_model)
+            return self._copy_state(place, with_model or self._has_delay)
 
     def _copy_state(self, place: Dict[str, Any], with_model: bool) -> Parts:
         assert self._rounds is not None
@@ -230,6 +269,7 @@ class Shard:
             "weights": self._rounds.weights.state_dict(with_model),
             "generators": _generators.capture(self._declared.generators),
             "updates": self._updates,
+            "awaits merge": self._awaits_merge,
             "data": self._fingerprint or [],
         }
         with self._refusals():
@@ -264,6 +304,7 @@ class Shard:
         self._rounds.weights.load_state_dict(values["weights"])
         self._declared.load_state_dict(values["declared"])
         self._updates = values["updates"]
+        self._awaits_merge = values["awaits merge"]
         return values
 
     def _restore_outputs(self, only: Optional[str] = None) -> None:
@@ -325,6 +366,8 @@ class Shard:
         has_crashed = hasattr(sys, "last_value")
         if pid != os.getpid() or has_crashed or backend.should_stop():
             return
+        if self._target is None:
+            self._rounds.await_push()
         if self._target is not None or self._rounds.is_replay:
             backend.report_refusal(
                 f"after a restart, the script of shard {self.shard} ended before it had reached "

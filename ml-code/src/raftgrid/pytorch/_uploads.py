@@ -22,7 +22,9 @@ class Uploads:
         self._is_awaited = False
 
     def offer(self, step: StepInfo, state: Snapshot) -> None:
-        """Takes the state before a step."""
+        """Takes the state before a step, unless it has that one."""
+        if step.round == self._kept_round:
+            return
         # The state of a changed script doesn't follow from the last gradient.
         digest = step.previous_digest if step.has_same_program else b""
         self._backend.keep_state(StateId(self._shard, step.round, digest), state)
@@ -42,6 +44,6 @@ class Uploads:
         return StoredState(artifact, step.round + 1 - self._kept_round)
 
     def finish(self, round: int) -> None:
-        """Waits until the state before this round is stored, if the worker has one."""
-        if self._kept_round == round:
+        """Waits until the newest state is stored, unless it is older than this round."""
+        if self._kept_round >= round:
             self._backend.await_state(self._shard)

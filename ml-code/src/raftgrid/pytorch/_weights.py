@@ -23,6 +23,7 @@ class Averaging(NamedTuple):
     outer: Optional[Optimizer] = None
     bits: int = 32
     trained_later: Any = ()
+    delay: int = 0
 
     def rule(self) -> RoundRule:
         """Raises ScriptRefused."""
@@ -62,6 +63,19 @@ class Weights:
         for parameter, gradient in gradients.items():
             parameter.grad = gradient
         self._names = list(model)
+
+    def merge(self, model: Params) -> None:
+        """Gives each tensor the mean of its own values and those of the model. Counters stay."""
+        torch_module.reshard(self._module)
+        tensors = [
+            torch_module.local(each) for name, each in self._tensors().items() if name in model
+        ]
+        # A GPU may have no room for a second model.
+        copies = [tensor.to("cpu", copy=True) for tensor in tensors]
+        self.load(model)
+        for tensor, copy in zip(tensors, copies):
+            own = copy.to(tensor.device)
+            tensor.copy_(_midpoint(own, tensor) if tensor.is_floating_point() else own)
 
     def unchanged(self) -> Contribution:
         return Contribution(tensor_file.to_file(gradient_encoding.unchanged(self._names)))
@@ -146,6 +160,11 @@ class Weights:
 
     def _tensors(self) -> Dict[str, Any]:
         return {**self._parameters(), **torch_module.buffers(self._module, self._frozen)}
+
+
+def _midpoint(one: torch.Tensor, other: torch.Tensor) -> torch.Tensor:
+    """It doesn't overflow, and equal values keep their bits."""
+    return torch.where(one == other, one, one / 2 + other / 2)
 
 
 def _gradient(parameter: torch.Tensor) -> Optional[torch.Tensor]:
