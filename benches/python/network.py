@@ -151,6 +151,12 @@ class Network:
         self._processes[process] = path
         return process
 
+    def kill(self, pid):
+        """Kills a process of `start`. `check_processes` then ignores it."""
+        (process,) = (process for process in self._processes if process.pid == pid)
+        process.kill()
+        del self._processes[process]
+
     def check_processes(self):
         """Raises ProcessFailed if a process of `start` has ended with an error."""
         for process, log in self._processes.items():

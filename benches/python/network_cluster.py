@@ -43,9 +43,18 @@ class NetworkCluster:
             self._start(replica, "controld", *flags.split(), "--data-dir", self._folder / replica)
         for worker in self.workers:
             network.add(worker, lossy=lossy)
-            flags = f"--node-id {worker} --endpoints {self.endpoints} --slots 1".split()
-            python = ("--python", sys.executable, "--python-path", SOURCES)
-            self._start(worker, "workerd", *flags, *python, "--dir", self._folder / worker)
+            self.start_worker(worker)
+
+    def start_worker(self, machine, node=None):
+        """With a new `node`, the cluster takes it for another machine, with an empty disk."""
+        node = node or machine
+        flags = f"--node-id {node} --endpoints {self.endpoints} --slots 1".split()
+        flags += ["--python", sys.executable, "--python-path", SOURCES]
+        self._start(machine, "workerd", *flags, "--dir", self._folder / node)
+
+    def kill_worker(self, machine):
+        """Its tasks die with it."""
+        self._network.kill(self.pids[machine])
 
     def gridctl_command(self, *args):
         return [self._programs / "gridctl", "--endpoints", self.endpoints, *args]
