@@ -254,6 +254,7 @@ class FakeWorkerd:
             if first.offered_digest != self.digests[first.round, first.shard]:
                 self.mismatches.append((first.round, first.shard))
                 return ml_pb2.Ack(outcome=ml_pb2.ACK_MISMATCH)
+            self.states[first.round, first.shard] = (first.shard_state_artifact, 0)
             return ml_pb2.Ack(success=True, outcome=ml_pb2.ACK_DUPLICATE)
         self.first_chunks.append(first)
         ack = self._accept(first, data)

@@ -8,7 +8,7 @@ import copy
 import time
 
 import torch
-from forked_jobs import assert_same_files
+from forked_jobs import assert_same_files, logged
 from test_same_meaning import SCRIPTS, each_script
 from torch.utils.data import default_collate
 from toy_training import Classifier, Points, batches_of
@@ -18,6 +18,8 @@ from raftgrid.selftest._folder_job import AFTER_END
 
 EVERY = 3
 DELAY = 2
+UPDATES = 7
+"""The end comes within the second delay, and cuts it short."""
 
 
 def mean(one, other):
@@ -35,7 +37,7 @@ def late_merge(batches_of_shards, data):
             model.zero_grad()
             model(**default_collate([data[row] for row in rows]))["loss"].backward()
             torch.optim.SGD(model.parameters(), 0.05).step()
-            if synced and update % EVERY == DELAY:
+            if synced and (update % EVERY == DELAY or update == UPDATES):
                 model.load_state_dict(mean(model.state_dict(), synced))
         if update % EVERY == 0:
             synced = mean(*(model.state_dict() for model in models))
@@ -44,9 +46,9 @@ def late_merge(batches_of_shards, data):
 
 @each_script
 def test_a_shard_takes_the_mean_with_the_jobs_model_after_the_delay(jobs, name):
-    options = dict(every=EVERY, delay=DELAY, sgd=True, epochs=1, rows=72)
+    options = dict(every=EVERY, delay=DELAY, sgd=True, epochs=1, rows=8 * UPDATES)
     job = jobs.port(SCRIPTS[name], 2, **options)
-    expected = late_merge(map(batches_of, job.folders.values()), Points(72))
+    expected = late_merge(map(batches_of, job.folders.values()), Points(8 * UPDATES))
     for folder in job.folders.values():
         torch.testing.assert_close(torch.load(folder / "final.pt"), expected, rtol=0, atol=1e-6)
 
@@ -88,3 +90,15 @@ def test_a_shard_computes_while_its_round_still_waits_for_another(jobs, tmp_path
 def test_a_delay_must_end_within_the_next_step(delay):
     with pytest.raises(raftgrid.RaftgridError, match="from 0 to 2"):
         raftgrid.Run(torch.nn.Linear(1, 1), every=EVERY, delay=delay)
+
+
+def test_a_break_within_the_delay_keeps_the_last_sync_and_gets_a_warning(jobs):
+    def script(_):
+        run = raftgrid.Run(torch.nn.Linear(1, 1), every=EVERY, delay=DELAY)
+        for step in run.batches(range(99)):
+            if step == EVERY:
+                break
+
+    job = jobs.port(logged(script), 2)
+    assert len(job.ledger.contributions(0)) == 2
+    assert "within the delay" in (job.folders[0] / "log").read_text()

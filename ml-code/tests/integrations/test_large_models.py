@@ -30,6 +30,16 @@ def die_once(name):
     if "die" in words and once(name):
         os.kill(os.getpid(), signal.SIGKILL)
 
+from raftgrid._trainer.workerd_backend import WorkerdBackend
+keep_state = WorkerdBackend.keep_state
+
+def lose_one_state(backend, name, state):
+    if "die" in words and name.next_round >= 2 and not (marks / "with its state").exists():
+        if backend._ask_for_steps(1000).rounds_committed >= name.next_round:
+            die_once("with its state")
+    keep_state(backend, name, state)
+
+WorkerdBackend.keep_state = lose_one_state
 job = raftgrid.init(rounds={ROUNDS}, num_shards={SHARDS})
 job.init_model({{"w": np.zeros((600, 512), np.float32)}}, raftgrid.DiLoCo(), bits=8)
 for step in job.rounds():

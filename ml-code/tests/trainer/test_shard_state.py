@@ -120,6 +120,12 @@ def test_a_worker_that_cannot_open_the_files_of_a_state_gets_its_bytes(workerd):
     assert workerd.calls.count("KeepState") == 2 and bytes(backend.get_held_state(name)) == data
 
 
+def test_a_trainer_stores_the_states_itself_if_its_worker_cannot(workerd, large, monkeypatch):
+    workerd.faults["KeepState"] = ROUNDS * SHARDS * [fail(grpc.StatusCode.INTERNAL, "no space")]
+    assert not train(raftgrid.init(), until=(3, 1)) and not train(raftgrid.init())
+    assert workerd.models[-1] == local_model(monkeypatch)
+
+
 def test_a_large_state_delays_a_gradient_only_at_the_limit(workerd, large, monkeypatch):
     workerd.rounds = REPLAYED_ROUNDS_MAX + 2
     assert not train(raftgrid.init(), until=(REPLAYED_ROUNDS_MAX + 1, 0))

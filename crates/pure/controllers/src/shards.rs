@@ -456,8 +456,7 @@ fn plan_open(
 ) -> RoundAssignments {
     let view = context.view;
     let round = &head.row;
-    // After a deadline, a trainer drops the shards that it has lost, so it may never look idle.
-    let may_take_over = policy.deadline_ms > 0 || trainers.iter().any(|it| it.unfinished == 0);
+    let may_take_over = may_take_over(policy, trainers);
     let live = live_assignments(view, head);
     let mut owners: BTreeMap<u32, Owner> = BTreeMap::new();
     let mut free = Vec::new();
@@ -496,6 +495,14 @@ fn plan_open(
         plan.next_check = [plan.next_check, soon].into_iter().flatten().min();
     }
     plan
+}
+
+/// Returns whether a shard without a trainer gains nothing by waiting for one to become idle.
+fn may_take_over(policy: &RoundPolicy, trainers: &[Trainer<'_>]) -> bool {
+    // After a deadline, a trainer drops the shards that it has lost, so it may never look idle.
+    let has_deadline = policy.deadline_ms > 0;
+    let loads = trainers.iter().filter(|trainer| !trainer.may_hang).map(|it| it.unfinished);
+    has_deadline || loads.min().unwrap_or(0) == 0
 }
 
 /// Gives stragglers to idle trainers too, but not before the round is stuck. The trainers'

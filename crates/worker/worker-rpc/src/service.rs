@@ -81,6 +81,7 @@ impl TaskApiServer {
         };
         let states = Arc::new(StateService {
             control_plane: parts.control_plane.clone(),
+            table: parts.table.clone(),
             port: parts.slices.clone(),
             others: Default::default(),
             folder: folder.join("spool"),

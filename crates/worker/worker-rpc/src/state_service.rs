@@ -17,7 +17,7 @@ use raftgrid_rpc::request::read_single;
 use raftgrid_rpc::status::{failure, invalid, status};
 use raftgrid_worker::files::sealed;
 use raftgrid_worker::states::{Keeper, StateFile};
-use raftgrid_worker::{ControlPlane, TaskContext};
+use raftgrid_worker::{ControlPlane, TaskContext, TaskTable};
 use slog::{Logger, warn};
 
 use crate::limits::STATE_WAIT;
@@ -28,6 +28,7 @@ use crate::upload::broken;
 
 pub(crate) struct StateService {
     pub(crate) control_plane: Arc<dyn ControlPlane>,
+    pub(crate) table: Arc<TaskTable>,
     pub(crate) port: Arc<SliceServer>,
     pub(crate) others: GrpcSliceClient,
     /// For temporary files.
@@ -74,7 +75,9 @@ impl StateService {
         if part.location.is_empty() {
             return state.add_bytes(&part.data, &self.folder).map_err(not_kept);
         }
-        let file = sealed::open_temporary(&part.location, task.uid);
+        let is_caller =
+            |token: &str| self.table.by_token(token).is_some_and(|it| it.lease() == task.lease());
+        let file = sealed::open_temporary(&part.location, is_caller);
         file.and_then(|file| state.add_range(file, part.start, part.length)).map_err(|error| {
             let reason = FailureReason::REASON_FILE_NOT_READABLE;
             failure(RpcStatusCode::UNIMPLEMENTED, reason, error.to_string())
@@ -136,11 +139,15 @@ impl StateService {
 
     /// Call it before the process gets these steps.
     pub(crate) fn note_steps(&self, task: &TaskContext, response: &NextShardsResponse) {
+        let keeper = self.port.keepers().find(task, task.epoch);
+        if let Some(keeper) = keeper.as_ref().filter(|_| response.finished) {
+            keeper.dismiss();
+        }
         let Some(first) = response.steps.first() else { return };
         let held = response.steps.iter().filter(|step| step.has_state_holder());
         let holders = held.map(|it| (it.get_held_state().epoch, it.get_state_holder().clone()));
         *task.state_holders.lock() = holders.collect();
-        if let Some(keeper) = self.port.keepers().find(task, task.epoch) {
+        if let Some(keeper) = keeper {
             keeper.note_step(first.round);
         }
     }
@@ -158,7 +165,6 @@ fn not_kept(error: io::Error) -> RpcStatus {
 mod tests {
     use raftgrid_client::ClientConfig;
     use raftgrid_proto::v1::{SlicePort, StateId};
-    use raftgrid_worker::TaskTable;
 
     use super::*;
     use crate::control_plane::GrpcControlPlane;

@@ -10,7 +10,7 @@ from typing import Generator, Iterator, Optional, Tuple
 from .._client import call_status
 from ..errors import RaftgridError
 from .assignment import Assignment
-from .backend import StepInfo
+from .backend import StateIsGone, StepInfo
 from .held_states import Held
 from .snapshot import Snapshot
 from .trainer import Trainer
@@ -62,7 +62,7 @@ def _of_first_rank(trainer: Trainer) -> Iterator[Assignment]:
             except _Cancelled:
                 last = None
                 continue
-            except _ReplayIsGone:
+            except (_ReplayIsGone, StateIsGone):
                 # A slow second computation isn't assigned again.
                 if dropped == (info.round, info.shard):
                     raise

@@ -8,6 +8,7 @@ from typing import Any, Dict, NamedTuple, Optional, Protocol, Tuple
 
 from .._aggregation.round_rule import RoundRule
 from .._tensors.tensor_file import Buffer, File
+from ..errors import RaftgridError
 from .data_rows import RowSpan
 from .snapshot import Snapshot
 
@@ -66,6 +67,10 @@ class JobInfo:
     """The other trainers wait for this one's first model, as long as it has a lease."""
     outputs: Tuple[str, ...] = ()
     """Files and folders that the worker stores when the task ends."""
+
+
+class StateIsGone(RaftgridError):
+    """A newer state has replaced the one that a step names."""
 
 
 class StateId(NamedTuple):
@@ -168,7 +173,7 @@ class Backend(Protocol):
         the expected SHA-256, or empty."""
 
     def get_state(self, artifact: str, shard: int) -> Snapshot:
-        """Returns the bytes of a state."""
+        """Returns the bytes of a state. Raises StateIsGone."""
 
     def put_state(self, file: File, shard: int) -> str:
         """Stores the state of a shard, and returns its id. Any thread can call it."""

@@ -48,7 +48,7 @@ from .._generated.wire_limits import CHUNK_BYTES_MAX, MESSAGE_BYTES_MAX, MODEL_B
 from .._tensors.tensor_file import Buffer, File
 from ..errors import LeaseLost, RaftgridError, ScriptRefused, TransferError
 from . import sealed_files
-from .backend import GradientInfo, JobInfo, Outcome, PushResult, StateId, StepInfo
+from .backend import GradientInfo, JobInfo, Outcome, PushResult, StateId, StateIsGone, StepInfo
 from .data_rows import RowSpan
 from .fingerprint import platform_fingerprint
 from .snapshot import Location, Snapshot
@@ -119,6 +119,8 @@ class WorkerdBackend:
         self._final_version: Optional[int] = None
         self._optimizer: Optional[ml_pb2.Optimizer] = None
         """That of the job, if it had one when this attempt began."""
+        self._stored_here: Dict[int, str] = {}
+        """By shard: the artifact of its newest state, if the worker has failed to keep that."""
         self._should_stop = False
         self._pins_shards = False
         self._replicas: Optional[Client] = None
@@ -294,7 +296,7 @@ class WorkerdBackend:
         with tempfile.TemporaryFile() as file:
             if artifacts.get_into(self._client(shard), artifact, file):
                 return Snapshot.of_file(file)
-        raise RaftgridError(
+        raise StateIsGone(
             f"a state of shard {shard} is missing: artifact {artifact} does not exist"
         )
 
@@ -315,10 +317,25 @@ class WorkerdBackend:
                     raise
                 send([state])
 
-        self._call("KeepState", lend_or_copy)
+        self._stored_here.pop(name.shard, None)
+        try:
+            self._call("KeepState", lend_or_copy)
+        except LeaseLost:
+            raise
+        except RaftgridError as error:  # as when the worker's disk is full
+            _log.warning("this step waits for the upload of its state: %s", error)
+            self._store_here(name, state)
+
+    def _store_here(self, name: StateId, state: Snapshot) -> None:
+        artifact = self.put_state(state, name.shard)
+        if name.digest:
+            self._send_again(
+                name.next_round - 1, name.shard, name.digest, shard_state_artifact=artifact
+            )
+        self._stored_here[name.shard] = artifact
 
     def await_state(self, shard: int) -> str:
-        artifact = ""
+        artifact = self._stored_here.get(shard, "")
         while not artifact:
             artifact = self._ask("AwaitState", workerd_pb2.AwaitStateRequest(shard=shard)).artifact
         return artifact

@@ -142,9 +142,17 @@ class Rounds:
             self._final_artifact = ""
             with self.stopwatch.paused():
                 self.load_model()
-        elif self._final_artifact:
-            self._backend.name_final_state(self._step, self._final_artifact)
+        else:
+            self._follow_unchanged_model()
         return messages
+
+    def _follow_unchanged_model(self) -> None:
+        if self._final_artifact:
+            self._backend.name_final_state(self._step, self._final_artifact)
+        if not self.is_replay:
+            # The next sync needs it, and the worker slows its uploads until it has served it.
+            with self.stopwatch.paused():
+                self._model(self.round)
 
     def begin_sync(self, own: Message, metrics_json: str) -> None:
         """Ends the round without waiting for the next model. Call `merge` before the next sync."""
@@ -171,11 +179,16 @@ class Rounds:
                 self.load_model()
         return messages
 
-    def await_push(self) -> None:
-        """Call it at the end of the script, so that its last sync counts however long it takes."""
+    def await_push(self) -> Optional[Exception]:
+        """Call it when the script leaves its loop, so that its last sync counts however long that
+        takes. Returns the error of the push. Other ranks needn't call it."""
         if self._delayed is not None and self._delayed.next_step is not None:
-            with contextlib.suppress(SystemExit):
-                self._delayed.next_step()
+            try:
+                with contextlib.suppress(SystemExit), self.stopwatch.paused():
+                    self._delayed.next_step()
+            except Exception as error:
+                return error
+        return None
 
     def _send(self, own: Message, metrics_json: str, overlaps: bool = False) -> _Sync:
         sync = _Sync(own)

@@ -173,7 +173,8 @@ class Run(Shard):
 
     def mean(self, value: Any) -> float:
         """Returns the mean of a number over all shards and ranks, for a common decision. All must
-        call it at the same place. It takes a round, and leaves the model alone."""
+        call it at the same place. It takes a round. It leaves the model alone, except that it
+        ends the delay of the last sync."""
         means = self._scopes[-1].means
         if self._target is not None:
             recorded = self._stored_scope(len(self._scopes) - 1).means
@@ -264,6 +265,8 @@ class Run(Shard):
         try:
             yield from self._train(cursor, loop, _length(loader))
         finally:
+            if self._rounds is not None:
+                self._rounds.await_push()
             self._declared.values.end_iteration(before_loop)
             if self._cursor is cursor:
                 self._cursor = None

@@ -257,6 +257,8 @@ class Shard:
         with_model: the script may have changed the model since the last sync.
         """
         assert self._rounds is not None
+        if not self._rounds.journal.state:
+            self._rounds.stopwatch.take_step_s()  # the code before the first loop is no step
         with self._rounds.stopwatch.paused():
             return self._copy_state(place, with_model or self._has_delay)
 
@@ -269,6 +271,7 @@ class Shard:
             "weights": self._rounds.weights.state_dict(with_model),
             "generators": _generators.capture(self._declared.generators),
             "updates": self._updates,
+            "metrics": self._metrics,
             "awaits merge": self._awaits_merge,
             "data": self._fingerprint or [],
         }
@@ -292,7 +295,8 @@ class Shard:
     def _keep_final(self, place: Dict[str, Any]) -> None:
         """Call it behind a loop that has run to its end."""
         if self._rounds is not None and not self._has_ended:
-            self._rounds.keep_final(self._capture(place, with_model=True))
+            with self._rounds.stopwatch.paused():
+                self._rounds.keep_final(self._copy_state(place, with_model=True))
 
     def _restore(self) -> Dict[str, Any]:
         """Loads the stored state, and returns its values. The generators stay as they are, so that
@@ -325,7 +329,7 @@ class Shard:
             self._refuse(str(_messages.different_data("the data set differs after a restart")))
         if with_generators:
             _generators.restore(values["generators"], self._declared.generators)
-        self._metrics = {}
+        self._metrics = values["metrics"] if self._rounds.is_same_script else {}
         self._rounds.stopwatch.count_as_repeated()
         self._target = None
         _log.warning("raftgrid: shard %d continues in round %d", self.shard, self._rounds.round)
@@ -366,8 +370,9 @@ class Shard:
         has_crashed = hasattr(sys, "last_value")
         if pid != os.getpid() or has_crashed or backend.should_stop():
             return
-        if self._target is None:
-            self._rounds.await_push()
+        if error := self._rounds.await_push():
+            self._report(f"its last sync has failed: {error}")
+            return
         if self._target is not None or self._rounds.is_replay:
             backend.report_refusal(
                 f"after a restart, the script of shard {self.shard} ended before it had reached "
@@ -377,6 +382,11 @@ class Shard:
         if self._updates and not self._has_ended:
             self._warn_once(
                 f"the job's model lacks the last {self._updates} updates of shard {self.shard}: "
+                "call run.sync() after a break"
+            )
+        elif self._awaits_merge:
+            self._warn_once(
+                "the loop has ended within the delay, so the script had only this shard's model: "
                 "call run.sync() after a break"
             )
         if self.shard > 0:

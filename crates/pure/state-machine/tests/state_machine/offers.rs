@@ -112,3 +112,31 @@ fn only_a_job_that_asks_for_it_takes_offers_and_a_private_one_cannot_ask() {
         assert!(world.must(submit_job(spec), Outcome::INVALID).message.contains("aggregators"));
     }
 }
+
+#[test]
+fn the_state_of_a_committed_round_survives_the_withdrawal_of_the_next_gradient() {
+    let (mut world, epochs) = training(|train| train.shards = 1);
+    let with_state = |round: u64, artifact: &str, replayed_rounds: u32| {
+        let Kind::commit_gradient(mut commit) = offer(0, 0, &epochs) else { unreachable!() };
+        let shard_state_artifact = artifact.to_owned();
+        let weight_bits = commit.get_description().weight_bits;
+        commit.set_description(GradientDescription {
+            shard_state_artifact,
+            replayed_rounds,
+            weight_bits,
+            ..Default::default()
+        });
+        Kind::commit_gradient(CommitGradient { round, ..commit })
+    };
+    world.must(with_state(0, "", 1), Outcome::OFFERED);
+    let model = world.next_model(JOB, 0);
+    world.ok(Kind::commit_model(model));
+    let position = world.must(with_state(1, "", 2), Outcome::OFFERED).position;
+    let state = world.begin("", "shard-state", "late");
+    world.ok(commit_artifact(state, "late"));
+    world.must(with_state(0, &state.to_string(), 0), Outcome::DUPLICATE);
+    let Kind::withdraw_gradient(lost) = withdraw(0, position) else { unreachable!() };
+    world.ok(Kind::withdraw_gradient(WithdrawGradient { round: 1, ..lost }));
+    let ledger = views::contributions(&world.rows, JOB, 0).expect("memory");
+    assert_eq!(ledger[0].newest_state().age, 0);
+}

@@ -30,7 +30,7 @@ pub enum PythonPoint {
     /// It has loaded the model of a step that it replays.
     Replaying,
     /// It has uploaded the state of a shard, and no gradient names it yet.
-    StateStored,
+    BeforeKeep,
 }
 
 impl PythonPoint {
@@ -38,14 +38,14 @@ impl PythonPoint {
     pub const OF_STEPS: [PythonPoint; 4] =
         [Self::Loaded, Self::BeforePush, Self::Uploading, Self::Pushed];
     /// These need a script with a large state.
-    pub const OF_STATES: [PythonPoint; 2] = [Self::Replaying, Self::StateStored];
+    pub const OF_STATES: [PythonPoint; 2] = [Self::Replaying, Self::BeforeKeep];
     pub const ALL: [PythonPoint; 6] = [
         Self::Loaded,
         Self::BeforePush,
         Self::Uploading,
         Self::Pushed,
         Self::Replaying,
-        Self::StateStored,
+        Self::BeforeKeep,
     ];
 }
 
@@ -57,7 +57,7 @@ impl fmt::Display for PythonPoint {
             Self::Uploading => "python.uploading",
             Self::Pushed => "python.pushed",
             Self::Replaying => "python.replaying",
-            Self::StateStored => "python.state-stored",
+            Self::BeforeKeep => "python.before-keep",
         })
     }
 }

@@ -34,7 +34,6 @@ def install() -> None:
     load = Step.load
     push = Assignment.push
     send_up = WorkerdBackend.push
-    put_state = WorkerdBackend.put_state
     keep_state = WorkerdBackend.keep_state
 
     def load_then(self, *args, **kwargs):
@@ -44,14 +43,10 @@ def install() -> None:
             reach("python.replaying")
         return loaded
 
-    def put_state_then(self, *args, **kwargs):
-        artifact = put_state(self, *args, **kwargs)
-        reach("python.state-stored")
-        return artifact
-
-    def keep_state_then(self, *args, **kwargs):
+    def keep_state_later(self, *args, **kwargs):
+        # The pause lets the round commit, so that the next trainer must replay it.
+        reach("python.before-keep", pause_s=1.0)
         keep_state(self, *args, **kwargs)
-        reach("python.state-stored")
 
     def push_between(self, *args, **kwargs):
         reach("python.before-push")
@@ -75,8 +70,7 @@ def install() -> None:
     Step.load = load_then
     Assignment.push = push_between
     WorkerdBackend.push = send_slowly
-    WorkerdBackend.put_state = put_state_then
-    WorkerdBackend.keep_state = keep_state_then
+    WorkerdBackend.keep_state = keep_state_later
 
 
 # A worker also starts Python to check the interpreter. Those processes don't train.

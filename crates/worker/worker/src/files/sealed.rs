@@ -54,14 +54,15 @@ pub fn open(location: &str) -> io::Result<File> {
     Ok(file)
 }
 
-/// Opens a temporary file of another process, which may still change it. Fails unless it has no
-/// name, and belongs to the user `uid`, if there is one.
-pub fn open_temporary(location: &str, uid: Option<u32>) -> io::Result<File> {
+/// Opens a temporary file of a task, which may still change it. Fails unless it has no name, and
+/// `is_caller` holds for the token in the environment of its process.
+pub fn open_temporary(location: &str, is_caller: impl Fn(&str) -> bool) -> io::Result<File> {
     let file = open_any(location)?;
-    let found = file.metadata()?;
-    // The location could name a file that the worker keeps for another task.
-    let is_of_worker = location.split(' ').next().map(str::parse) == Some(Ok(std::process::id()));
-    if found.nlink() > 0 || is_of_worker || uid.is_some_and(|uid| uid != found.uid()) {
+    let pid = location.split(' ').next().unwrap_or_default();
+    let environment = std::fs::read(format!("/proc/{pid}/environ"))?;
+    let environment = String::from_utf8_lossy(&environment);
+    let token = environment.split('\0').find_map(|entry| entry.strip_prefix("RAFTGRID_TOKEN="));
+    if file.metadata()?.nlink() > 0 || !token.is_some_and(is_caller) {
         return Err(not_found(location, "it is no temporary file of the task"));
     }
     Ok(file)
@@ -101,6 +102,26 @@ mod tests {
         let mut found = String::new();
         open(&location).expect("sealed").read_to_string(&mut found).expect("readable");
         assert_eq!(found, "model");
+    }
+
+    #[test]
+    fn a_temporary_file_is_opened_only_in_a_process_with_the_token_of_the_caller() {
+        let file = tempfile::tempfile().expect("writable");
+        let mut process = std::process::Command::new("sh")
+            .args(["-c", "echo; read line"])
+            .env("RAFTGRID_TOKEN", "own")
+            .stdin(std::process::Stdio::piped())
+            .stdout(std::process::Stdio::piped())
+            .stderr(file.try_clone().expect("open"))
+            .spawn()
+            .expect("there is a shell");
+        process.stdout.take().expect("piped").read_exact(&mut [0]).expect("it has started");
+        let location = format!("{} 2 {}", process.id(), file.metadata().expect("open").ino());
+        let opens =
+            ["own", "other"].map(|it| open_temporary(&location, |token| token == it).is_ok());
+        process.wait().expect("it ends with its input");
+        assert_eq!(opens, [true, false]);
+        assert!(open_temporary(&location_of(&file).expect("open"), |it| it == "own").is_err());
     }
 
     #[test]

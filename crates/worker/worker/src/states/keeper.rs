@@ -23,6 +23,7 @@ struct Shared {
     queue: Queue,
     /// The round whose sync needs the link.
     syncing_round: Option<u64>,
+    is_dismissed: bool,
 }
 
 pub struct Keeper {
@@ -129,10 +130,18 @@ impl Keeper {
             self.shared.lock().queue.end_upload(&state, result);
             self.changed.notify_all();
         }
-        let has_only_copy = self.shared.lock().queue.next_upload().is_some();
-        if has_only_copy {
-            std::thread::sleep(Duration::from_millis(STATE_LINGER_MS));
+        let mut shared = self.shared.lock();
+        let has_crashed = self.task.stop_reason().is_none();
+        if has_crashed && shared.queue.has_unstored() {
+            let linger = Duration::from_millis(STATE_LINGER_MS);
+            self.changed.wait_while_for(&mut shared, |it| !it.is_dismissed, linger);
         }
+    }
+
+    /// Says that no other trainer needs its states once its attempt has ended.
+    pub fn dismiss(&self) {
+        self.shared.lock().is_dismissed = true;
+        self.changed.notify_all();
     }
 
     /// Returns `None` after a short wait if none is due.

@@ -64,6 +64,10 @@ impl Queue {
         self.states.iter().find(|state| state.upload == Upload::Due)
     }
 
+    pub(super) fn has_unstored(&self) -> bool {
+        self.states.iter().any(|state| matches!(state.upload, Upload::Due | Upload::Ended(Err(_))))
+    }
+
     pub(super) fn end_upload(&mut self, ended: &State, result: Result<String, ControlPlaneError>) {
         if let Some(state) = self.states.iter_mut().find(|it| Arc::ptr_eq(&it.file, &ended.file)) {
             state.upload = Upload::Ended(result);

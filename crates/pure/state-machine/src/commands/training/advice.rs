@@ -31,7 +31,11 @@ fn against_syncing(job: &Job, goodput: &Goodput) -> Advice {
     if fits_into_a_step {
         let updates_per_step = goodput.updates as f64 / goodput.steps as f64;
         let updates = (syncs_per_step * updates_per_step).ceil();
-        return advice("delay", format!("to compute during a sync, raise `delay` by {updates}"));
+        let text = format!(
+            "to compute during the syncs between batches, raise `delay` by {updates}; `every` must \
+             stay above it"
+        );
+        return advice("delay", text);
     }
     let factor = (syncs_per_step / IDLE_SHARE_MAX).ceil().max(2.0);
     let (setting, longer_steps) = if job.pins_shards {
@@ -86,7 +90,7 @@ mod tests {
     #[test]
     fn advice_begins_above_five_percent_and_covers_the_measured_sync() {
         assert_eq!(advice_for(true, 40, 10), []);
-        assert!(advice_for(true, 190, 10)[0].text.ends_with("`delay` by 10"));
+        assert!(advice_for(true, 190, 10)[0].text.contains("`delay` by 10;"));
         assert!(advice_for(true, 990, 10)[0].text.ends_with("`every` by 20"));
         let settings = advice_for(false, 100, 500).into_iter().map(|it| it.setting);
         assert_eq!(Vec::from_iter(settings), ["trainers", "bits"]);

@@ -86,7 +86,13 @@ fn add_attempt(
     let busy_ms = work.accepted_at_ms.saturating_sub(ready_ms);
     let sending_ms = busy_ms.saturating_sub(work.computing_ms + work.repeated_ms);
     let closing_ms = end_ms.saturating_sub(round.sealed_at_ms);
-    spend(&mut goodput.syncing_ms, sending_ms.saturating_add(closing_ms));
+    // Before its first step, a script also downloads the model, and may prepare its data.
+    let is_first_step = attempt.ready_ms >= from_ms;
+    spend(
+        if is_first_step { &mut goodput.starting_ms } else { &mut goodput.syncing_ms },
+        sending_ms,
+    );
+    spend(&mut goodput.syncing_ms, closing_ms);
     spend(&mut goodput.waiting_ms, u64::MAX);
 }
 
@@ -112,7 +118,7 @@ mod tests {
         let step = Work { computing_ms: 300, repeated_ms: 0, accepted_at_ms: 1_350 };
         assert_eq!(parts(&attempt(1, 2), step), [300, 0, 650, 150, 0]);
         let after_replay = Work { repeated_ms: 250, accepted_at_ms: 2_000, ..step };
-        assert_eq!(parts(&attempt(1_200, 1_400), after_replay), [300, 200, 0, 150, 250]);
+        assert_eq!(parts(&attempt(1_200, 1_400), after_replay), [300, 250, 0, 100, 250]);
         assert_eq!(parts(&attempt(1_200, 0), Work::default()), [0, 900, 0, 0, 0]);
         assert_eq!(parts(&attempt(1, 2), Work::default()), [0, 0, 1_000, 100, 0]);
     }

@@ -29,7 +29,7 @@ pub(super) enum Trimming {
 }
 
 /// Deletes what exceeds the budget or the quotas after a commit. The sizes are those of the new
-/// model and of the optimizer's state. The caller writes the job.
+/// model, and of the states of the optimizer and the shards. The caller writes the job.
 pub(super) fn trim(
     machine: &mut Machine<'_>,
     job_row: &mut JobRow,

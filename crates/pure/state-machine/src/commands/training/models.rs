@@ -17,7 +17,7 @@ use super::rounds::{record_fingerprint, train_job};
 use super::trainers::trainer_of;
 use super::{
     archive, curves, disputes, goodput, kept_rounds, offers, origins, pinned_shards, round_times,
-    rounds, skipped_steps,
+    rounds, shard_states, skipped_steps,
 };
 use crate::commands::access::group_quotas;
 use crate::commands::artifacts::artifact_deletion::{self, UPDATE_KIND};
@@ -352,11 +352,12 @@ fn advance(
     let is_last = command.version == RoundPolicy::from_job(&job_row).rounds;
     disputes::end_if_old(&mut job_row);
     kept_rounds::add(machine, &mut job_row, contributions)?;
+    let state_bytes = state.total_bytes + shard_states::total_bytes(machine, contributions)?;
     let trimming = history::trim(
         machine,
         &mut job_row,
         model.total_bytes,
-        state.total_bytes,
+        state_bytes,
         command.principal_bytes_max,
     )?;
     if is_last {

@@ -23,11 +23,12 @@ use crate::tables::{ArtifactReferences, ArtifactTable, Reference};
 use crate::text_limits::parse_number;
 use crate::{keys, read, views};
 
+fn named(row: &ContributionRow) -> [&str; 3] {
+    [row.first_state().artifact, &row.later_state_artifact, &row.final_state_artifact]
+}
+
 /// Returns the states of a contribution that `other`, of the same shard, doesn't name.
 pub(super) fn only_of<'a>(row: &'a ContributionRow, other: &ContributionRow) -> Vec<&'a str> {
-    fn named(row: &ContributionRow) -> [&str; 3] {
-        [row.first_state().artifact, &row.later_state_artifact, &row.final_state_artifact]
-    }
     named(row)
         .into_iter()
         .filter(|state| !state.is_empty() && !named(other).contains(state))
@@ -64,27 +65,48 @@ pub(super) fn add_later(
     accepted: &ContributionRow,
     again: &GradientDescription,
 ) -> Result<(), Fault> {
-    let artifact = &again.shard_state_artifact;
-    let end = job_row.get_job().rounds_committed + 1;
-    let mut newest = views::previous_contribution(&machine.rows, job_row, end, accepted.shard)?;
-    let age = newest.round.saturating_sub(accepted.round) as u32;
-    let mut replaced = String::new();
-    if again.is_final_state && age == 0 && newest.final_state_artifact.is_empty() {
-        newest.final_state_artifact.clone_from(artifact);
-    } else if !again.is_final_state && age < newest.newest_state().age {
-        replaced = std::mem::replace(&mut newest.later_state_artifact, artifact.clone());
-        newest.later_state_age = if mutant::on("late_state_counts_as_newest") { 0 } else { age };
+    let before =
+        |round| views::previous_contribution(&machine.rows, job_row, round, accepted.shard);
+    let newest = before(job_row.get_job().rounds_committed + 1)?;
+    let old_rows = [before(newest.round)?, newest];
+    let mut rows = old_rows.clone();
+    // An offered gradient may be withdrawn, so the one before it gets the state too.
+    let first_changed = if rows[1].has_holder() { 0 } else { 1 };
+    for row in &mut rows[first_changed..] {
+        if name_later(row, accepted.round, again) {
+            keep(machine, job_row, &again.shard_state_artifact)?;
+            let key = keys::contribution(job_row.sequence, row.round, row.shard);
+            machine.put(Table::Contribution, key, &*row);
+            kept_rounds::add_states(machine, job_row, std::slice::from_ref(row))?;
+        }
+    }
+    let mut replaced: Vec<&str> = old_rows.iter().flat_map(named).collect();
+    replaced.retain(|state| !rows.iter().any(|row| named(row).contains(state)));
+    release(machine, job_row, &replaced)
+}
+
+/// Lets the row name the state after `round`, if that helps it. Returns whether it has changed.
+fn name_later(row: &mut ContributionRow, round: u64, again: &GradientDescription) -> bool {
+    let age = row.round.checked_sub(round).filter(|_| !row.digest.is_empty());
+    let Some(age) = age.map(|age| age as u32) else { return false };
+    if again.is_final_state && age == 0 && row.final_state_artifact.is_empty() {
+        row.final_state_artifact.clone_from(&again.shard_state_artifact);
+    } else if !again.is_final_state && age < row.newest_state().age {
+        row.later_state_artifact.clone_from(&again.shard_state_artifact);
+        row.later_state_age = if mutant::on("late_state_counts_as_newest") { 0 } else { age };
     } else {
-        return Ok(());
+        return false;
     }
-    keep(machine, job_row, artifact)?;
-    let key = keys::contribution(job_row.sequence, newest.round, newest.shard);
-    machine.put(Table::Contribution, key, &newest);
-    kept_rounds::add_states(machine, job_row, std::slice::from_ref(&newest))?;
-    if replaced != *artifact {
-        release(machine, job_row, &[&replaced])?;
+    true
+}
+
+/// Returns the size of the newest stored states of these contributions.
+pub(super) fn total_bytes(machine: &Machine<'_>, rows: &[ContributionRow]) -> Result<u64, Fault> {
+    let mut bytes = 0;
+    for artifact_id in rows.iter().filter_map(|row| parse_number(row.newest_state().artifact)) {
+        bytes += read::artifact(&machine.rows, artifact_id)?.map_or(0, |state| state.total_bytes);
     }
-    Ok(())
+    Ok(bytes)
 }
 
 /// Deletes states, unless a kept round needs them. The names come from a trainer, so it checks
