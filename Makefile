@@ -106,6 +106,9 @@ bench-clients: release ## Compare puts and gets with etcd; needs Go
 	'$(TARGET)/release/raftgrid-bench' clients \
 	  --etcd '$(GO_PEERS)/bin/etcd' --go '$(GO_PEERS)/bin/load' $(BENCH_FLAGS)
 
+bench-spot: toolchain ## Simulate the goodput on a trace of spot machines
+	cargo run $(LOCKED) --release -p raftgrid-simulator --example spot -- $(BENCH_FLAGS)
+
 bench-%: release .venv-integrations/.made ## Run benches/python/NAME.py with BENCH_FLAGS
 	OMP_NUM_THREADS=1 '$(FRAMEWORKS_PYTHON)' 'benches/python/$*.py' \
 	  --bin '$(TARGET)/release' $(BENCH_FLAGS)

@@ -43,6 +43,7 @@ mod rng;
 mod seed_runner;
 mod serving;
 mod slice_ports;
+pub mod spot;
 mod tasks;
 mod token_client;
 mod trace;

@@ -9,7 +9,7 @@ use raftgrid_proto::v1::{
 use raftgrid_state_machine::{Rows, RowsError, views};
 
 /// Returns the state of the job, and the steps of the trainer with this lease epoch.
-pub(crate) fn next_steps(
+pub fn next_steps(
     rows: &dyn Rows,
     task: &TaskRow,
     row: &JobRow,

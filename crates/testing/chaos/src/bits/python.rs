@@ -29,7 +29,7 @@ pub enum PythonPoint {
     Pushed,
     /// It has loaded the model of a step that it replays.
     Replaying,
-    /// It has uploaded the state of a shard, and no gradient names it yet.
+    /// The ledger has its gradient, and only the script has the state after it.
     BeforeKeep,
 }
 
