@@ -80,7 +80,7 @@ def _restore(
     """Downloads the stored state of a shard, and yields the replays since. Returns the state before
     the step, and that of the last replay. Returns None if the script left one because it must
     stop."""
-    stored = info.snapshot_artifact
+    stored = info.shard_state_artifact
     state = trainer.backend.get_state(stored, info.shard) if stored else Snapshot()
     held = Held(state, was_restored=True)
     last = None
