@@ -50,7 +50,6 @@ fn tables(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("tables");
     let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let mut booted = bootstrapped(dir.path(), 1, &[1]);
-    booted.tables.keep_tails(&raftgrid_state_machine::TAILS);
     let mut index = booted.tables.applied().0;
     let payload = submit(256);
     group.throughput(Throughput::Elements(1));

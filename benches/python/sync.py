@@ -77,9 +77,7 @@ def arguments():
     parser.add_argument(
         "--bits", type=int, nargs="+", choices=(32, 8, 4), default=[32], help="of raftgrid's values"
     )
-    parser.add_argument(
-        "--aggregators", choices=("workers", "replicas"), help="as for gridctl train"
-    )
+    parser.add_argument("--set", metavar="KEY=VALUE", help="as for gridctl train")
     parser.add_argument("--verify", help="as for gridctl train")
     parser.add_argument(
         "--stateless", action="store_true", help="no inner state; otherwise one like Adam's"
@@ -96,7 +94,7 @@ def arguments():
 
 def changed_settings(args):
     """Returns the flags of `gridctl train` that replace its defaults."""
-    settings = {"--aggregators": args.aggregators, "--verify": args.verify}
+    settings = {"--set": args.set, "--verify": args.verify}
     return [f"{flag}={value}" for flag, value in settings.items() if value is not None]
 
 

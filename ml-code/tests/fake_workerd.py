@@ -53,7 +53,6 @@ class FakeWorkerd:
         self.kept_files = []
         self.location_of = lambda file: file.location
         self.streamed_bytes = 0
-        self.offers_steps = False  # with each acknowledgement
         self.is_init_task = False
         self.stop = False
         self.lock = threading.Lock()
@@ -230,8 +229,6 @@ class FakeWorkerd:
         self.first_chunks.append(first)
         ack = self._accept(first, data)
         ack.digest = hashlib.sha256(data).digest()
-        if self.offers_steps:
-            ack.next.CopyFrom(self._next_shards())
         queue = self.faults.get("after SendGradients")
         if queue:
             queue.pop(0)(self, context)

@@ -84,7 +84,7 @@ class Attacks:
         self.port = Port(self._certificates)
 
     def offer(self, name, address):
-        sizes = ["--shards", 2, "--trainers", 1, "--rounds", 1, "--aggregators", "workers"]
+        sizes = ["--shards", 2, "--trainers", 1, "--rounds", 1]
         arguments = [address, self._certificates / "ca.pem"]
         self.grid.run("train", self.script, "--name", name, *sizes, "--", *arguments)
 

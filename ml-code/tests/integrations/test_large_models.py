@@ -85,9 +85,9 @@ class Training:
             "--verify",
             verify,
         ]
-        self.grid.run(
-            "train", self._script, *flags, "--aggregators", aggregators, "--", self.marks, *words
-        )
+        if aggregators == "replicas":
+            flags += ["--set", "train.norm_limit=1e18"]  # only they can enforce it
+        self.grid.run("train", self._script, *flags, "--", self.marks, *words)
 
     def waiting_node(self):
         """Returns the worker of the trainer that waits in round 5."""

@@ -82,7 +82,8 @@ def check(audit, sha256):
 @pytest.mark.campaign
 def test_a_sync_takes_about_4_bits_for_each_parameter(cluster, local_sha256):
     grid = cluster(workers=SHARDS, slots=1)
-    grid.run("train", TRAINER, *JOB, "--watch", "--", *SCRIPT)
+    # With a limit, the gradients go through the replicas, which count their bytes.
+    grid.run("train", TRAINER, *JOB, "--set", "train.norm_limit=1e18", "--watch", "--", *SCRIPT)
     model_bytes = 4 * PARAMETERS
     audit = grid.json("job", "audit", "links", "--recompute")
     check(audit, local_sha256)
@@ -109,15 +110,39 @@ def test_the_bits_are_the_same_after_a_worker_and_the_leader_are_killed(
     check(grid.json("job", "audit", "links"), local_sha256)
 
 
-@pytest.mark.campaign
-def test_nothing_is_lost_on_links_that_drop_half_of_their_packets(
-    local_sha256, tmp_path, monkeypatch
-):
+@pytest.fixture
+def namespaces(monkeypatch):
+    """Makes the modules `network` and `network_cluster` available."""
     if not BIN:
         pytest.skip("RAFTGRID_BIN must name the folder with gridctl, controld and workerd")
     if os.geteuid() != 0 or not shutil.which("tc") or not os.path.exists("/dev/net/tun"):
         pytest.skip("slow links need root, iproute2 and /dev/net/tun")
     monkeypatch.syspath_prepend(ROOT / "benches" / "python")
+
+
+@pytest.mark.campaign
+def test_workers_that_cannot_reach_each_other_repeat_no_step(local_sha256, tmp_path, namespaces):
+    from network import Network
+    from network_cluster import NetworkCluster
+
+    with Network(tmp_path / "logs") as network:
+        grid = NetworkCluster(network, BIN, tmp_path / "cluster", SHARDS, preset="lan")
+        for worker, other in zip(grid.workers, reversed(grid.workers)):
+            network.output(worker, ["ip", "route", "add", "prohibit", network.addresses[other]])
+        grid.gridctl("train", TRAINER, *JOB, "--", *SCRIPT, "--compute", 0.5)
+        grid.gridctl("job", "wait", "links")
+        audit = grid.gridctl("job", "audit", "links", "--contributions")
+    check(audit, local_sha256)
+    assert "WITHDRAWN" not in {each["outcome"].upper() for each in audit["contributions"]}
+    # A leader tries them in at most three of eight rounds.
+    logs = [(tmp_path / "logs" / f"{replica}.log").read_text() for replica in grid.replicas]
+    assert 0 < max(log.count("an aggregator has failed") for log in logs) <= 3 * SHARDS
+
+
+@pytest.mark.campaign
+def test_nothing_is_lost_on_links_that_drop_half_of_their_packets(
+    local_sha256, tmp_path, namespaces
+):
     from network import Network
     from network_cluster import NetworkCluster
 

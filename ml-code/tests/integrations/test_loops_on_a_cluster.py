@@ -188,6 +188,6 @@ def test_two_ranks_with_a_kill_equal_the_original_under_torchrun(trainings, name
 @pytest.mark.campaign
 @pytest.mark.parametrize("name", ["plain", "trainer", "lightning_module"])
 def test_an_example_learns(shared_cluster, name):
-    flags = ["--name", f"example-{name}", "--shards", 2, "--aggregators", "workers", "--watch"]
+    flags = ["--name", f"example-{name}", "--shards", 2, "--watch"]
     shared_cluster.run("train", EXAMPLES / f"{name}.py", *flags)
     assert shared_cluster.json("job", "describe", f"example-{name}")["result"]["test_loss"] < 2.6

@@ -99,21 +99,6 @@ def test_a_job_makes_the_same_model_as_without_a_cluster(workerd, monkeypatch):
     assert workerd.model_requests == [(0, 0), (1, 0), (2, 0)]
 
 
-@pytest.mark.parametrize("lifetime_s, calls", [(float("inf"), 2), (0, 3)])
-def test_steps_that_come_with_an_acknowledgement_save_a_call_unless_they_are_old(
-    workerd, monkeypatch, lifetime_s, calls
-):
-    monkeypatch.setattr(workerd_backend, "OFFERED_STEPS_S", lifetime_s)
-    workerd.offers_steps = True
-    job = raftgrid.init()
-    outcomes, _ = train(job, params())
-    assert outcomes == [Outcome.ACCEPTED] * 4, "no step is computed twice"
-    assert (workerd.calls.count("NextShards"), job.model_sha256) == (
-        calls,
-        local_sha256(monkeypatch),
-    )
-
-
 def test_the_first_chunk_has_round_weight_metrics_and_fingerprint(workerd):
     job = raftgrid.init()
     train(job, params())

@@ -328,7 +328,6 @@ fn invalid_gradients_of_each_kind_are_refused_and_change_nothing() {
         assert_eq!((now.model_version, &now.model_digest), (0, &before.model_digest));
     }
     path_like_names_are_refused(&cluster, &client);
-    wait_for("nothing left of refused uploads", || (cluster.uploads_on_disks() == 0).then_some(()));
 
     let model_after = train_correctly(&stubs, &nodes, &good, "attacked");
     assert!(
@@ -344,6 +343,8 @@ fn invalid_gradients_of_each_kind_are_refused_and_change_nothing() {
         model_after,
         "the invalid gradients had no effect"
     );
+    // This comes last, because a broken upload can be resumed for a minute.
+    wait_for("nothing left of refused uploads", || (cluster.uploads_on_disks() == 0).then_some(()));
 }
 
 fn path_like_names_are_refused(cluster: &Cluster, client: &Client) {

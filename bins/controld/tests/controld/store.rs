@@ -148,30 +148,21 @@ fn with_little_space() -> Cluster {
 fn submit_training(cluster: &Cluster, values: usize, rounds: &str, aggregators: &str) {
     let folder = tempfile::tempdir().expect("a folder");
     let script = folder.path().join("train.py");
+    // Only the replicas compute a median.
+    let combine = if aggregators == "replicas" { "raftgrid.Median()" } else { "None" };
     let code = format!(
         "\
 import numpy as np, raftgrid
 job = raftgrid.init()
 params = dict(w=np.ones({values}, np.float32))
-job.init_model(params, optimizer=raftgrid.SGD(lr=0.5))
+job.init_model(params, optimizer=raftgrid.SGD(lr=0.5), combine={combine})
 for step in job.rounds():
     step.load(params)
     step.push(dict(w=np.full({values}, 3, np.float32)))
 "
     );
     std::fs::write(&script, code).expect("writable");
-    let options = [
-        "--shards",
-        "1",
-        "--trainers",
-        "1",
-        "--rounds",
-        rounds,
-        "--verify",
-        "0",
-        "--aggregators",
-        aggregators,
-    ];
+    let options = ["--shards", "1", "--trainers", "1", "--rounds", rounds, "--verify", "0"];
     ok(
         cluster,
         &[&["train", script.to_str().expect("UTF-8"), "--name", "full"][..], &options[..]].concat(),

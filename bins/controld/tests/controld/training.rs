@@ -116,7 +116,7 @@ fn replicas_store_updates_and_checkpoints_and_workers_download_only_updates() {
     }
 }
 
-/// With 10 MiB, fragments bypass the page cache, and workers fetch updates before their commit.
+/// With 10 MiB, fragments bypass the page cache.
 #[test]
 #[ignore = "is slow; the campaign `frameworks` runs it"]
 fn campaign_one_and_two_workers_produce_exactly_the_same_large_model() {
@@ -130,7 +130,7 @@ fn campaign_one_and_two_workers_produce_exactly_the_same_large_model() {
             &["2621440"],
         );
         wait_done(&cluster, name);
-        // Each replica sums the stored gradients again.
+        // Each replica applies the updates again.
         let (code, out, errors) =
             cluster.gridctl(&["job", "audit", name, "--recompute", "--output", "json"]);
         assert_eq!(code, 0, "{name}: {errors}");

@@ -5,15 +5,13 @@
 //! several passes, because other work on the machine can only slow a pass down. There are two
 //! sizes: one that fits into the second-level cache, and one that does not.
 
-use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use raftgrid_aggregation::{
-    Accumulator, Combiner, Contribution, Dtype, Inputs, Layout, Mean, OrderStatistic, Outputs,
-    RoundRule, ServerOptimizer, Strategy, TensorFile, TensorSpec, ValidationLimits, WindowSizes,
-    aggregate, sum_streamed,
+    Accumulator, Combiner, Contribution, Dtype, Layout, Mean, OrderStatistic, ServerOptimizer,
+    Strategy, TensorFile, TensorSpec, ValidationLimits, aggregate,
 };
-use raftgrid_proto::v1::{Combine, Optimizer};
+use raftgrid_proto::v1::Optimizer;
 
 const SHARDS: usize = 8;
 
@@ -174,8 +172,7 @@ fn optimizer(algorithm: &str) -> Optimizer {
     message
 }
 
-/// Measures guards, mean and the first SGD step: over bytes in memory, and in windows as a replica
-/// does.
+/// Measures guards, mean and the first SGD step, over bytes in memory.
 fn whole_round(elements: usize, files: &[Vec<u8>]) {
     let message = optimizer("sgd");
     let taken = best(|| {
@@ -183,29 +180,6 @@ fn whole_round(elements: usize, files: &[Vec<u8>]) {
         std::hint::black_box(aggregate(&files[0], None, contributions, &message).expect("finite"));
     });
     print("round of 8, at once", elements, elements * 4 * SHARDS, taken);
-    let rule = RoundRule::from_proto(&message, &Combine::new(), 0).expect("valid");
-    let list: Vec<(u32, f64)> = (0..SHARDS as u32).map(|shard| (shard, 1.0 / 3.0)).collect();
-    for mebibytes in [1, 2, 8, 32] {
-        let mut model = vec![0; files[0].len()];
-        let mut state = vec![0; files[0].len() + 4096];
-        let taken = best(|| {
-            let inputs = Inputs {
-                model: &files[0].as_slice(),
-                state: None,
-                contributions: &list,
-                open: &mut |number| Ok(Rc::new(files[number].as_slice())),
-            };
-            let sizes = WindowSizes { sum_bytes: mebibytes << 20, sorted_bytes: 256 << 20 };
-            let outputs = Outputs { model: &mut model, state: &mut state };
-            std::hint::black_box(sum_streamed(inputs, rule, sizes, outputs, None).expect("finite"));
-        });
-        print(
-            &format!("round of 8, windows of {mebibytes} MiB"),
-            elements,
-            elements * 4 * SHARDS,
-            taken,
-        );
-    }
 }
 
 fn step(algorithm: &str, elements: usize, tensor_files: &[TensorFile<'_>]) {

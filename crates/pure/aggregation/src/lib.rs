@@ -7,9 +7,8 @@
 //!
 //! Two implementations produce the same bytes:
 //!
-//! - [`streamed`] reads each file through a [`Source`], one window at a time, with bounded memory.
-//!   Replicas use it.
-//!   [`slices`] spreads its sum over several machines.
+//! - [`slices`] sums a round slice by slice, on one machine or on several, and [`streamed`] applies
+//!   the result. They read each file through a [`Source`], with bounded memory. Clusters use them.
 //! - [`aggregate`](mod@aggregate) works on bytes in memory. Tests compare the other one with it.
 //!
 //! **Equal inputs give equal bytes on every machine.** The arithmetic uses only `+ − × ÷ √` of IEEE
@@ -66,7 +65,7 @@ pub use rule::RoundRule;
 pub use schedule::{Schedule, ScheduleError};
 pub use seed::shard_seed;
 pub use source::{Sink, Source, SourceError};
-pub use streamed::{AggregationStats, Inputs, Outputs, WindowSizes, apply_update, sum_streamed};
+pub use streamed::{Outputs, apply_update};
 pub use tensor_file::{Layout, TensorFile, TensorSpec};
 pub use tensor_file_error::TensorFileError;
 pub use train_error::TrainError;

@@ -28,9 +28,6 @@ pub const SLICES_MIN: usize = 64;
 pub const SLICE_ELEMENTS_MAX: usize = 128 * 1024;
 /// Bytes of slices that a machine requests ahead. They fill 1 Gbit/s at a round trip of 50 ms.
 pub const SLICE_BYTES_AHEAD: u64 = 6 << 20;
-/// Maximum number of parsed headers kept during an aggregation. Contributions of one script usually
-/// have equal headers, except for their encoding.
-pub const HEADERS_KEPT_MAX: usize = 4;
 /// Number of elements that are converted from bytes at a time. A few such blocks fit into the
 /// first-level cache.
 pub const BLOCK_ELEMENTS: usize = 512;
@@ -44,3 +41,5 @@ const _: () = assert!(CHECK_WINDOW_BYTES >= BLOCK_ELEMENTS * 8);
 const _: () = assert!(
     NORM_BLOCK_ELEMENTS.is_multiple_of(BLOCK_ELEMENTS) && BLOCK_ELEMENTS.is_multiple_of(NORM_LANES)
 );
+/// Most rounds that a machine waits until it tries again to exchange slices with workers.
+pub const BACKOFF_ROUNDS_MAX: u64 = 1_024;

@@ -128,16 +128,6 @@ impl RunningNorm {
         self.sum.add_squares(values);
     }
 
-    /// Like `add`, for little-endian elements.
-    pub(crate) fn add_bytes<E: Element>(&mut self, tensor: usize, data: &[u8]) {
-        let mut block = [E::ZERO; BLOCK_ELEMENTS];
-        for bytes in data.chunks(block.len() * E::BYTES) {
-            let block = &mut block[..bytes.len() / E::BYTES];
-            E::read(bytes, block);
-            self.add(tensor, block);
-        }
-    }
-
     /// Returns the norm of all added elements.
     pub(crate) fn norm(self) -> f64 {
         (self.total + self.sum.total()).sqrt()

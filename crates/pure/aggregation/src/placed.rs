@@ -109,29 +109,8 @@ impl PlacedContribution {
         bytes_max: u64,
     ) -> Result<Self, ValidationError> {
         check_size(source, bytes_max)?;
-        Self::from_header(model, &read_header(source)?, source)
-    }
-
-    /// Like `read`, with a header that was already read from `source`.
-    pub(crate) fn from_header(
-        model: &Layout,
-        header: &[u8],
-        source: &dyn Source,
-    ) -> Result<Self, ValidationError> {
-        let tensors = parse_header(header, source.total_bytes())?.tensors;
+        let tensors = parse_header(&read_header(source)?, source.total_bytes())?.tensors;
         Ok(Self { places: Arc::new(places(model, tensors, source)?) })
-    }
-
-    /// Uses the locations of another file with an equal header. Only scales are read.
-    pub(crate) fn matching(
-        model: &Layout,
-        other: &Self,
-        source: &dyn Source,
-    ) -> Result<Self, ValidationError> {
-        for (spec, place) in model.tensors().iter().zip(other.places.iter()) {
-            check_scales(spec, place, source)?;
-        }
-        Ok(other.clone())
     }
 
     /// For a tensor file that has exactly the model's layout.

@@ -1,58 +1,25 @@
-//! Aggregates a round over files that are read and written one window at a time. The memory is that
-//! of a few windows, whatever the size of the model and the number of shards.
+//! Applies the optimizer to files that are read and written one window at a time. The memory is
+//! that of a few windows, whatever the size of the model.
 //!
-//! For each window of the model's elements, in order:
-//!
-//! 1. A combiner takes the window of each contribution, in shard order.
-//! 2. The result becomes the window of the round's update, which may be quantized.
-//! 3. The optimizer applies it to the window of model and state.
-//!
-//! [`apply_update`] repeats only the last step, with the file of the update.
-//!
-//! Two values depend on all elements. The norm used for clipping a contribution has a separate
-//! pass over that contribution. The norm of
-//! the combined contribution continues from window to window, in its fixed tree. A window never
-//! splits a block of quantized values. Everything else is computed separately for each element, so
-//! the choice of windows cannot affect the result. The bytes equal those of [`crate::aggregate()`];
-//! `tests/aggregation/streams.rs` compares the two.
+//! The optimizer computes each element separately, so the choice of windows can't affect the
+//! result. The bytes equal those of [`crate::aggregate()`].
 
-use std::rc::Rc;
+use raftgrid_proto::limits::MODEL_BYTES_MAX;
 
-use raftgrid_proto::limits::{MODEL_BYTES_MAX, SCALE_BLOCK_ELEMENTS};
-
-use crate::combine::{Combiner, Strategy};
-use crate::contribution::{Contribution, clipping_factor};
+use crate::contribution::Contribution;
 use crate::dtype::Dtype;
 use crate::encoding::Values;
-use crate::header::read_header;
-use crate::limits::{APPLY_WINDOW_ELEMENTS, HEADERS_KEPT_MAX};
+use crate::limits::APPLY_WINDOW_ELEMENTS;
 use crate::mean::Mean;
-use crate::norm::RunningNorm;
 use crate::optimizer::elementwise::{Elementwise, Steps, state_layout, step_tensor};
 use crate::optimizer::{OptimizerError, STEP_NAME, ServerOptimizer, Visitor};
-use crate::placed::{Encoding, PlacedContribution, check_window_finite, read_model};
-use crate::rule::RoundRule;
-use crate::source::{Sink, Source, SourceError};
+use crate::placed::{PlacedContribution, check_window_finite, read_model};
+use crate::source::{Sink, Source};
 use crate::tensor_file::{Layout, PlacedTensorFile, TensorSpec};
 use crate::train_error::TrainError;
-use crate::update::{self, Agreement, UpdateWriter};
-use crate::validation::{ValidationError, ValidationLimits, check_size};
+use crate::update;
+use crate::validation::{ValidationError, ValidationLimits};
 use crate::window::{Window, Windows, read_ranges, write_ranges};
-
-/// Opens the contribution with this index in the list.
-pub type Open<'a> = dyn FnMut(usize) -> Result<Rc<dyn Source + 'a>, SourceError> + 'a;
-
-/// The inputs of a round.
-pub struct Inputs<'a> {
-    /// Model r.
-    pub model: &'a dyn Source,
-    /// State r. `None` before the first step.
-    pub state: Option<&'a dyn Source>,
-    /// The sealed list of (shard, weight), with shards strictly increasing. Weight 0 counts as 1.
-    pub contributions: &'a [(u32, f64)],
-    /// Called for each contribution and window. It must return the same bytes each time.
-    pub open: &'a mut Open<'a>,
-}
 
 /// Receives the results as canonical files.
 pub struct Outputs<'a> {
@@ -62,100 +29,7 @@ pub struct Outputs<'a> {
     pub state: &'a mut dyn Sink,
 }
 
-/// Sizes of the windows. They do not affect the results.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct WindowSizes {
-    /// Size of a window for the mean, in bytes for elements of eight bytes; half as many for four.
-    /// A few buffers of this size are in memory.
-    pub sum_bytes: usize,
-    /// Size of all contributions in a window of an order statistic, in bytes for elements of eight
-    /// bytes.
-    pub sorted_bytes: usize,
-}
-
-/// Statistics of the aggregation.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub struct AggregationStats {
-    /// Sum of the weights.
-    pub weight_sum: f64,
-    pub gradient_norm: f64,
-}
-
-/// Aggregates a round. `update_file` receives its update. After an error, all outputs are
-/// incomplete and must be discarded.
-pub fn sum_streamed(
-    mut inputs: Inputs<'_>,
-    rule: RoundRule,
-    sizes: WindowSizes,
-    outputs: Outputs<'_>,
-    update_file: Option<&mut dyn Sink>,
-) -> Result<AggregationStats, TrainError> {
-    let model =
-        read_model(inputs.model, &ValidationLimits::default()).map_err(TrainError::Model)?;
-    let layout = &model.layout;
-    let bits = rule.update_bits;
-    update::check_names(layout, bits)?;
-    let shards: Vec<u32> = inputs.contributions.iter().map(|(shard, _)| *shard).collect();
-    let mut cache = ContributionCache::new(layout, shards.len(), rule.combine.clip_norm);
-    let writer = update_file.map(|sink| {
-        let agreements = read_agreements(&mut inputs, &mut cache)?;
-        UpdateWriter::begin(layout, &agreements, bits, sink)
-    });
-    let mut writer = writer.transpose()?;
-    let mut buffer = Vec::new();
-    let mut combine = |window: &Window| {
-        let elements = window.layout.elements();
-        let mut combiner =
-            Combiner::with_range(0..elements, &window.layout, &shards, rule.combine.strategy)?;
-        for (number, (shard, weight)) in inputs.contributions.iter().enumerate() {
-            let source = (inputs.open)(number)?;
-            let refused = |cause| TrainError::Contribution { shard: *shard, cause };
-            let (placed, factor) = cache.placed(number, source.as_ref()).map_err(refused)?;
-            let part = placed.window(window, source.as_ref(), &mut buffer)?;
-            check_window_finite(window, &part).map_err(refused)?;
-            combiner.add(*shard, &part.scaled(factor), *weight)?;
-        }
-        Ok::<_, TrainError>(combiner.finish()?)
-    };
-    let windows =
-        &mut Windows::new(layout, window_elements(rule.combine.strategy, shards.len(), sizes))
-            .with_whole_blocks(if bits.is_some() { SCALE_BLOCK_ELEMENTS } else { 1 });
-    let mut norm = RunningNorm::default();
-    let mut weight_sum = 0.0;
-    let update_of = &mut |window: &Window| {
-        let mut combined = combine(window)?;
-        weight_sum = combined.weight_sum;
-        update::add_to_norm(&mut norm, window, &combined);
-        let quantized = update::round(&window.layout, &mut combined, bits)?;
-        let pieces = update::pieces(&window.layout, &combined, &quantized);
-        writer.as_mut().map_or(Ok(()), |writer| writer.write(window, pieces))?;
-        Ok(combined)
-    };
-    let source = inputs.model;
-    let state = inputs.state;
-    rule.optimizer.visit(Pass { source, model: &model, state, windows, update_of, outputs })?;
-    Ok(AggregationStats { weight_sum, gradient_norm: norm.norm() })
-}
-
-/// Returns on what all contributions agree.
-fn read_agreements(
-    inputs: &mut Inputs<'_>,
-    cache: &mut ContributionCache<'_>,
-) -> Result<Vec<Agreement>, TrainError> {
-    let layout = cache.model;
-    let mut agreements = Agreement::for_model(layout);
-    for (number, &(shard, _)) in inputs.contributions.iter().enumerate() {
-        let file = (inputs.open)(number)?;
-        let refused = |cause| TrainError::Contribution { shard, cause };
-        let (placed, _) = cache.placed(number, file.as_ref()).map_err(refused)?;
-        for (agreement, place) in agreements.iter_mut().zip(placed.places()) {
-            agreement.add(place.is_change, place.encoding == Encoding::Zeros);
-        }
-    }
-    Ok(agreements)
-}
-
-/// Computes the same model and state as [`sum_streamed`], from the update that it wrote. `state` is
+/// Computes the next model and state from the file of a round's update. `state` is
 /// `None` before the first step. After an error, the outputs must be discarded.
 pub fn apply_update(
     source: &dyn Source,
@@ -193,68 +67,6 @@ impl Visitor for Pass<'_, '_> {
             step.window(&window, &(self.update_of)(&window)?)?;
         }
         step.finish()
-    }
-}
-
-fn window_elements(strategy: Strategy, shards: usize, sizes: WindowSizes) -> usize {
-    let held = sizes.sum_bytes / size_of::<f64>();
-    match strategy {
-        Strategy::Mean => held,
-        Strategy::Order(_) => held.min(sizes.sorted_bytes / (shards.max(1) * size_of::<f64>())),
-    }
-}
-
-/// Remembers the headers and clipping factors of contributions. Only a few different headers are
-/// kept.
-struct ContributionCache<'a> {
-    model: &'a Layout,
-    clip_norm: Option<f64>,
-    /// (header, file size, parsed header).
-    headers: Vec<(Vec<u8>, u64, PlacedContribution)>,
-    /// For each contribution opened so far: its clipping factor, and its parsed header if that is
-    /// kept.
-    known: Vec<Option<(Option<f64>, Option<PlacedContribution>)>>,
-}
-
-impl<'a> ContributionCache<'a> {
-    fn new(model: &'a Layout, contributions: usize, clip_norm: Option<f64>) -> Self {
-        Self { model, clip_norm, headers: Vec::new(), known: vec![None; contributions] }
-    }
-
-    /// Returns the locations of the contribution's values, and its clipping factor.
-    fn placed(
-        &mut self,
-        number: usize,
-        source: &dyn Source,
-    ) -> Result<(PlacedContribution, Option<f64>), ValidationError> {
-        if let Some((factor, Some(placed))) = &self.known[number] {
-            return Ok((placed.clone(), *factor));
-        }
-        check_size(source, MODEL_BYTES_MAX)?;
-        let header = read_header(source)?;
-        let bytes = source.total_bytes();
-        let matching =
-            self.headers.iter().find(|(other, length, _)| *length == bytes && *other == header);
-        let (placed, is_kept) = match matching {
-            Some((_, _, other)) => (PlacedContribution::matching(self.model, other, source)?, true),
-            None => {
-                let placed = PlacedContribution::from_header(self.model, &header, source)?;
-                let room = self.headers.len() < HEADERS_KEPT_MAX;
-                if room {
-                    self.headers.push((header, bytes, placed.clone()));
-                }
-                (placed, room)
-            }
-        };
-        let factor = match (&self.known[number], self.clip_norm) {
-            (Some((factor, _)), _) => *factor,
-            (None, Some(norm_max)) => {
-                clipping_factor(placed.l2_norm(self.model, source)?, norm_max)
-            }
-            (None, None) => None,
-        };
-        self.known[number] = Some((factor, is_kept.then(|| placed.clone())));
-        Ok((placed, factor))
     }
 }
 

@@ -12,7 +12,6 @@ use crate::contribution::{CHANGE_SUFFIX, Contribution, SCALE_SUFFIX};
 use crate::dtype::Dtype;
 use crate::header::{HeaderWriter, parse_header};
 use crate::mean::Mean;
-use crate::norm::RunningNorm;
 use crate::placed::{Encoding, Place};
 use crate::quantization::{Bits, Quantized, blocks_of, quantize};
 use crate::source::Sink;
@@ -72,18 +71,6 @@ pub(crate) fn decode(update: &Contribution<'_>) -> Mean {
         data: update.decode(0..update.layout().elements()),
         weight_sum: 1.0,
         changes: update.changes().to_vec(),
-    }
-}
-
-/// Adds the gradients of the next window to a norm.
-pub(crate) fn add_to_norm(norm: &mut RunningNorm, window: &Window, combined: &Mean) {
-    let tensors = window.layout.split(&combined.data).zip(&combined.changes);
-    for (piece, ((spec, data), is_change)) in window.pieces.iter().zip(tensors) {
-        match spec.dtype {
-            _ if *is_change => {}
-            Dtype::F32 => norm.add_bytes::<f32>(piece.tensor, data),
-            Dtype::F64 => norm.add_bytes::<f64>(piece.tensor, data),
-        }
     }
 }
 

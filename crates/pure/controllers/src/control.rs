@@ -39,7 +39,7 @@ use crate::outbox::{Outbox, Subject};
 use crate::rounds::Rounds;
 use crate::scheduler::Scheduler;
 use crate::schedules::Schedules;
-use crate::shards::{self, Shards};
+use crate::shards::Shards;
 use crate::step_context::StepContext;
 use crate::types::{Action, Input, Millis, Outage};
 use crate::view::{Touched, View, number};
@@ -313,14 +313,6 @@ impl Controllers {
             Input::KvLease { ticket, lease, renew } => {
                 let time = self.kv_leases.time(context.now, lease, renew);
                 actions.push(Action::KvLeaseTime { ticket, time });
-            }
-            Input::PlanNext { ticket, job_id, round, contributions } => {
-                let assignments = context.view.job_by_id(&job_id).and_then(|(sequence, job)| {
-                    let closed =
-                        job.head().filter(|head| head.row.round == round)?.with(contributions);
-                    shards::plan_next(context, &self.liveness, sequence, job, &closed)
-                });
-                actions.push(Action::Planned { ticket, assignments });
             }
             Input::Aggregated { job_id, round, result } => {
                 self.rounds.on_aggregated(context.now, context.view, &job_id, round, result);

@@ -1,6 +1,6 @@
 //! The inputs and actions of a step, and the settings of the leader's controllers.
 
-use raftgrid_proto::v1::{AssignShards, Command, CommandReply, CommitModel, ContributionRow};
+use raftgrid_proto::v1::{Command, CommandReply, CommitModel};
 use raftgrid_state_machine::OverQuota;
 
 /// Milliseconds on the leader's monotonic clock. Only differences are meaningful.
@@ -136,16 +136,6 @@ pub enum Input {
         lease: i64,
         renew: bool,
     },
-    /// The replica wants to commit the last gradients of an open round together with its model, and
-    /// asks for the assignments of the next round.
-    PlanNext {
-        /// Identifies the question in `Planned`.
-        ticket: u64,
-        job_id: String,
-        round: u64,
-        /// The rows that the ledger will have.
-        contributions: Vec<ContributionRow>,
-    },
     /// The answer to `Action::Aggregate`.
     Aggregated {
         job_id: String,
@@ -206,13 +196,6 @@ pub enum Action {
         ticket: u64,
         /// `None`: the lease has ended.
         time: Option<KvLeaseTime>,
-    },
-    /// The answer to `Input::PlanNext`.
-    Planned {
-        /// The ticket of the question.
-        ticket: u64,
-        /// To be proposed after CommitModel. `None`: there is no next round, or no trainer for it.
-        assignments: Option<AssignShards>,
     },
     /// Call `step` again at this time or earlier.
     WakeAt(Millis),

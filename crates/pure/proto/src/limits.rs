@@ -20,8 +20,6 @@ pub const CHUNK_BYTES_MAX: usize = 1 << 20;
 pub const CHUNK_BYTES: usize = 256 << 10;
 /// Largest proposal, in bytes: an encoded `CommandBatch`. Replicas refuse larger ones.
 pub const COMMAND_BYTES_MAX: usize = 256 << 10;
-/// Size of a gradient, model or optimizer state that a command may contain.
-pub const INLINE_BYTES_MAX: usize = 16 << 10;
 /// Most calls in one batch of a session. Replicas refuse larger batches.
 pub const SESSION_CALLS_MAX: usize = 4_096;
 /// Largest value that a get in a session returns, in bytes. It bounds the answer to a batch.

@@ -78,8 +78,7 @@ fn apply_payloads(
         prefetch(rows, batch.get_commands())?;
         let mut answers = Vec::with_capacity(batch.commands.len());
         for command in batch.get_commands() {
-            let next = ordinal + positions_of(command);
-            answers.push(if next <= COMMANDS_PER_ENTRY_MAX {
+            answers.push(if ordinal < COMMANDS_PER_ENTRY_MAX {
                 execute(
                     &mut entry,
                     &mut feed,
@@ -91,19 +90,13 @@ fn apply_payloads(
             } else {
                 too_many_commands(entry_index)
             });
-            ordinal = next;
+            ordinal += 1;
         }
         replies.push(answers);
     }
     entry.set(Table::Meta, keys::ONLY.to_vec(), Some(encode(&meta)));
     let changes = with_digest(rows, entry)?;
     Ok(Applied { feed: feed.finish(&changes), changes, replies })
-}
-
-/// Returns how many positions a command takes. The second one is the id of an inline state. The
-/// mirror and the controllers rely on ids being positions.
-fn positions_of(command: &Command) -> u64 {
-    if command.get_commit_model().optimizer_state_inline.is_empty() { 1 } else { 2 }
 }
 
 /// Refuses a command that gets no position, because the entry has too many. Leaders never propose

@@ -111,9 +111,6 @@ pub fn usage_of_principal(principal: &str) -> Vec<u8> {
     [b"p", principal.as_bytes()].concat()
 }
 
-/// Key of all inline artifacts in `Usage`.
-pub const USAGE_OF_INLINE: &[u8] = b"i";
-
 /// Key of a replica in `Usage`.
 pub fn usage_of_node(node_id: u64) -> Vec<u8> {
     [b"r".as_slice(), &node_id.to_be_bytes()].concat()

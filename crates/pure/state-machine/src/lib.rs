@@ -70,8 +70,8 @@ pub use apply::{Applied, apply, read_kv_txn};
 pub use coding::Code;
 pub use commands::{
     BUNDLE_KIND, CLUSTER_VERSION, InvalidTraining, InvalidTxn, LOG_KIND, SHARD_STATE_KIND,
-    UPDATE_KIND, check_kv_txn, check_training, has_files, has_puts, lineage_inputs, may_offer,
-    minimum_version, report_digest, required_inputs_of_job, required_inputs_of_task,
+    UPDATE_KIND, check_kv_txn, check_training, has_files, has_puts, lineage_inputs, may_hold,
+    may_offer, minimum_version, report_digest, required_inputs_of_job, required_inputs_of_task,
     tasks_of_element,
 };
 pub use disk_space::frees_space;
@@ -88,4 +88,4 @@ pub use position::Position;
 pub use proposal::{batch, command, command_for, encode_batch};
 pub use quota::{OverQuota, within_quota};
 pub use round_policy::{Nondeterministic, RoundPolicy};
-pub use rows::{Change, MemRows, Rows, RowsError, TABLES, TAILS, Table, Visit};
+pub use rows::{Change, MemRows, Rows, RowsError, TABLES, Table, Visit};

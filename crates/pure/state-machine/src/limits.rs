@@ -146,6 +146,9 @@ pub const DATA_ROWS_MAX: u64 = 1 << 62;
 pub const ROUND_ASSIGNMENTS_MAX: usize = 4 * SHARDS_MAX as usize;
 /// Refused results in the row of a contribution. Further ones are only counted.
 pub const REFUSED_MAX: usize = 8;
+/// Rounds in which an attempt stores its gradients after a withdrawal. Each further withdrawal
+/// multiplies them by this number.
+pub const OFFER_PAUSE_ROUNDS: u64 = 4;
 /// After so many rejected contributions where another node's were accepted, a node is quarantined
 /// for the job.
 pub const QUARANTINE_REFUSALS: u32 = 3;

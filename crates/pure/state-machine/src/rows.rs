@@ -173,35 +173,6 @@ impl From<Table> for u8 {
     }
 }
 
-/// Most bytes of a table's last rows that the apply thread keeps in memory.
-pub const TAIL_BYTES_MAX: usize = 256 << 10;
-
-/// The tables that a round of training reads, and those with one row, with the bytes to keep in
-/// memory. Their keys rise, so commands mostly read their last rows.
-pub const TAILS: [(Table, usize); 20] = [
-    (Table::Meta, TAIL_BYTES_MAX),
-    (Table::Task, TAIL_BYTES_MAX),
-    (Table::TaskById, TAIL_BYTES_MAX),
-    (Table::Job, TAIL_BYTES_MAX),
-    (Table::JobById, TAIL_BYTES_MAX),
-    (Table::Round, TAIL_BYTES_MAX),
-    (Table::Contribution, TAIL_BYTES_MAX),
-    // A job reads its inline artifacts again when it deletes them, 100 rounds later.
-    (Table::Artifact, 4 << 20),
-    (Table::Digest, TAIL_BYTES_MAX),
-    (Table::KvState, TAIL_BYTES_MAX),
-    (Table::Usage, TAIL_BYTES_MAX),
-    (Table::CurvePoint, TAIL_BYTES_MAX),
-    (Table::ArtifactByJob, TAIL_BYTES_MAX),
-    (Table::ArtifactReference, TAIL_BYTES_MAX),
-    (Table::Assignment, TAIL_BYTES_MAX),
-    (Table::Group, TAIL_BYTES_MAX),
-    (Table::KeptRound, TAIL_BYTES_MAX),
-    (Table::Accounting, TAIL_BYTES_MAX),
-    (Table::Archive, TAIL_BYTES_MAX),
-    (Table::ArchivedRound, TAIL_BYTES_MAX),
-];
-
 /// Reads the rows of one applied position.
 pub trait Rows {
     /// Returns the value of the row, or `None` if it doesn't exist.

@@ -269,16 +269,6 @@ pub struct ControldSettings {
         parse(try_from_str)
     )]
     pub artifacts_coded: bool,
-    /// Keep [small gradients and models](../explanation/decisions/0056-inline-artifacts.md) in the
-    /// log; `false` keeps them in files.
-    #[structopt(
-        long,
-        name = "artifacts.inline",
-        value_name = "BOOL",
-        default_value = "true",
-        parse(try_from_str)
-    )]
-    pub artifacts_inline: bool,
 
     /// Copy artifacts to a [mirror](../how-to/mirror-artifacts.md), the same on all replicas:
     /// `s3://BUCKET/PREFIX` or `file:///DIR`.

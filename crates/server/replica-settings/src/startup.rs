@@ -89,7 +89,6 @@ impl StartupConfig {
                 bytes_max: settings.artifacts_bytes_max.0,
                 principal_bytes_max: settings.artifacts_principal_bytes_max.0,
                 coded: settings.artifacts_coded,
-                inline: settings.artifacts_inline,
             },
             low_water_bytes: settings.disk_low_water_bytes.0,
             cache_bytes: settings.disk_cache_bytes.0,

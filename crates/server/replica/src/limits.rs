@@ -84,8 +84,6 @@ pub const SNAPSHOTS_WAITING_MAX: usize = 4;
 pub const POOL_WAITING_MAX: usize = 1_024;
 /// Threads that aggregate gradients. As many store the parts of updates.
 pub const AGGREGATE_THREADS: usize = 2;
-/// Workers fetch one in this many sums of each aggregator only when they apply the update.
-pub const UNANNOUNCED_TURNS_EVERY: usize = 3;
 /// An update is cut into parts of at least this size, unless that leaves only one.
 pub const UPDATE_PART_BYTES_MIN: u64 = 1 << 20;
 /// Threads that finish uploads. An upload that waits for another replica or for model 0 needs none.
@@ -149,15 +147,7 @@ pub const MODEL_WAIT_MS: u64 = 5_000;
 pub const CATCH_UP_MS: u64 = 5_000;
 /// Jobs with their tensor names and shapes in memory, to check gradients against.
 pub const LAYOUTS_KEPT_MAX: usize = 16;
-/// Size of a window with 8-byte elements. About ten buffers of this size are in memory.
-pub const SUM_WINDOW_BYTES: usize = 1024 * 1024;
-/// Size of all gradients together in a window of a trimmed mean or a median.
-pub const SORT_WINDOW_BYTES: usize = 256 * 1024 * 1024;
 
-/// Size of all gradients of a round, if they are inline.
-pub(crate) const INLINE_ROUND_BYTES_MAX: u64 = 128 << 10;
-/// Size of all inline artifacts. They are part of every snapshot. Further ones become files.
-pub(crate) const INLINE_TOTAL_BYTES_MAX: u64 = 1 << 30;
 /// The leader makes a checkpoint when the updates since the last one have this many times its size.
 pub const CHECKPOINT_AFTER_SIZES: u64 = 2;
 /// Or after this many updates. A replica that lacks the newest model applies each of them.
@@ -187,16 +177,6 @@ pub const HOLDER_ATTEMPTS_MAX: u32 = 4;
 pub const HOLDER_PAUSE_MS: u64 = 750;
 /// How often a sum that waits for a slice checks that its holders still have their leases.
 pub const SLICE_CHECK_EVERY_MS: u64 = 250;
-/// Workers download the update of a model of at least this size while the leader stores it.
-pub const OFFERED_MODEL_BYTES_MIN: u64 = 4 << 20;
-/// How long an inline gradient waits for the others of its round, in milliseconds.
-pub const SMALL_ROUND_WAIT_MS: u64 = 5;
-/// Most shards of a round that is committed with one log entry.
-pub const SMALL_ROUND_SHARDS_MAX: u32 = 32;
-/// How long such a round waits for the assignments of the next one, in milliseconds.
-pub const PLAN_WAIT_MS: u64 = 100;
-/// How long the result of an early sum waits for the seal of its round, in milliseconds.
-pub const EARLY_SUM_KEPT_MS: u64 = 120_000;
 
 const _: () = assert!(
     raftgrid_proto::limits::COMMAND_BYTES_MAX <= raftgrid_raft_driver::limits::PAYLOAD_BYTES_MAX

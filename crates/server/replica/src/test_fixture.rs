@@ -111,11 +111,6 @@ impl TestRows {
         self.write(artifact_id, None);
     }
 
-    /// Writes a row of any table.
-    pub(crate) fn set(&self, table: Table, key: Vec<u8>, value: Vec<u8>) {
-        Arc::make_mut(&mut self.rows.lock()).write(&[Change { table, key, value: Some(value) }]);
-    }
-
     fn write(&self, artifact_id: u64, value: Option<Vec<u8>>) {
         self.position.fetch_max(artifact_id, Ordering::SeqCst);
         let change = Change { table: Table::Artifact, key: keys::number(artifact_id), value };

@@ -96,21 +96,10 @@ impl FragmentStore {
         Ok(writer)
     }
 
-    /// Like `create`, but the file is in memory. Call `on_disk` before it is kept.
+    /// Like `create`, but the file is in memory. It can be read, but not kept.
     pub fn create_in_memory(&self, total_bytes: u64) -> FragmentWriter {
         let file = MemoryFile::new(total_bytes.saturating_add(footer_bytes(total_bytes)));
         FragmentWriter::new(self.medium.clone(), PathBuf::new(), Arc::new(file))
-    }
-
-    /// Copies a finished file to the disk if it is in memory.
-    pub fn on_disk(&self, written: FragmentWriter) -> Result<FragmentWriter, FragmentError> {
-        if !written.is_in_memory() {
-            return Ok(written);
-        }
-        let mut copy = self.create()?;
-        copy.write(&written.reader()?.read_all()?)?;
-        copy.finish(None, None)?;
-        Ok(copy)
     }
 
     /// Moves a finished fragment to its permanent name. It is durable when this returns. Replaces

@@ -209,7 +209,7 @@ fn other_members(rows: &dyn Rows, conf: &[NodeId], own: NodeId) -> Result<Vec<No
 fn committed_artifacts(rows: &dyn Rows) -> Result<Vec<CommittedArtifact>, StoreError> {
     let mut found = Vec::new();
     views::artifact_rows(rows, |row| {
-        if views::artifact_info(&row).state == "committed" && row.inline.is_empty() {
+        if views::artifact_info(&row).state == "committed" {
             let id = row.artifact_id;
             let code_id = row.code_id;
             let generation = row.generation;

@@ -43,7 +43,6 @@ mod rows;
 mod snapshot_store;
 mod staging;
 mod tables;
-mod tails;
 mod view;
 
 pub use boot::{BootMode, BootReport, Booted, Store};

@@ -10,8 +10,6 @@ pub const ENTRY_OVERHEAD_BYTES: u64 = 32;
 pub const UNFLUSHED_BYTES_MAX: u64 = 64 << 20;
 /// A flush is requested after this many unflushed row changes. A command causes about one.
 pub const UNFLUSHED_CHANGES_MAX: u64 = 200_000;
-/// Bytes that a row in memory counts besides its key and value.
-pub const TAIL_ROW_OVERHEAD_BYTES: usize = 96;
 /// Most files in a snapshot. A sender that names more is refused.
 pub const SNAPSHOT_FILES_MAX: usize = 65_536;
 /// Longest file name in a snapshot, in bytes.

@@ -29,14 +29,12 @@ use crate::layout::{Layout, parse_state};
 use crate::limits::{UNFLUSHED_BYTES_MAX, UNFLUSHED_CHANGES_MAX};
 use crate::rows::{get_row, get_rows, put_changes, scan_rows};
 use crate::snapshot_store::SnapshotStore;
-use crate::tails::Tails;
 use crate::view::{TablesReader, TablesView};
 
 /// The state tables for the apply thread. Reads see its last commit.
 pub struct StateTables<D: Disk> {
     current: Arc<CurrentState<D>>,
     db: Arc<D::State>,
-    tails: Tails,
     applied_state: AppliedState,
     unflushed_bytes: u64,
     unflushed_changes: u64,
@@ -61,16 +59,7 @@ impl<D: Disk> StateTables<D> {
             Arc::clone(&db),
             name.to_owned(),
         ));
-        let tails = Tails::default();
-        Ok(Self { current, db, tails, applied_state, unflushed_bytes: 0, unflushed_changes: 0 })
-    }
-
-    /// Keeps the last rows of these tables in memory, each up to the given number of bytes.
-    pub fn keep_tails<T: Copy + Into<u8>>(&mut self, limits: &[(T, usize)]) {
-        self.tails = Tails::load(
-            &*self.db,
-            limits.iter().map(|(table, bytes_max)| ((*table).into(), *bytes_max)),
-        );
+        Ok(Self { current, db, applied_state, unflushed_bytes: 0, unflushed_changes: 0 })
     }
 
     /// Returns the applied index and term. They are 0 on a joiner without a snapshot.
@@ -113,7 +102,6 @@ impl<D: Disk> StateTables<D> {
         self.current.forget_view();
         self.db.write(&batch)?;
         self.current.forget_view();
-        self.tails.write(changes);
         self.applied_state.applied = applied;
         if let Some(conf) = conf {
             self.applied_state.conf = Some(normalized(conf));
@@ -196,7 +184,6 @@ impl<D: Disk> StateTables<D> {
             return Err(broken(cause));
         }
         self.current.replace(Arc::clone(&db), snapshot.name.clone());
-        self.tails = self.tails.reloaded(&*db);
         self.db = db;
         self.applied_state = applied_state;
         self.unflushed_bytes = 0;
@@ -212,10 +199,7 @@ impl<D: Disk> StateTables<D> {
 
 impl<D: Disk> StoredRows for StateTables<D> {
     fn row(&self, table: u8, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, RowsError> {
-        Ok(match self.tails.covering(table, key) {
-            Some(tail) => tail.get(key).map(Cow::Borrowed),
-            None => get_row(&*self.db, table, key)?.map(Cow::Owned),
-        })
+        Ok(get_row(&*self.db, table, key)?.map(Cow::Owned))
     }
 
     fn rows(&self, table: u8, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>, RowsError> {
@@ -229,10 +213,6 @@ impl<D: Disk> StoredRows for StateTables<D> {
         direction: Direction,
         visit: Visit<'_>,
     ) -> Result<(), RowsError> {
-        match self.tails.covering(table, range.0) {
-            Some(tail) => tail.scan(range, direction, visit),
-            None => scan_rows(&*self.db, table, range, direction, visit)?,
-        }
-        Ok(())
+        scan_rows(&*self.db, table, range, direction, visit)
     }
 }

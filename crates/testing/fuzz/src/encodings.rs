@@ -1,10 +1,13 @@
 //! Rounds with encoded contributions, any rule and any state. Both aggregations must agree.
 
-use std::rc::Rc;
+use std::sync::Arc;
 
+use raftgrid_aggregation::slices::{
+    Check, SliceSum, SlicedGradient, Slicing, Summand, UpdateFile, apply_slices,
+};
 use raftgrid_aggregation::{
-    Aggregator, Contribution, Inputs, Outputs, RoundRule, Source, ValidationLimits, WindowSizes,
-    apply_update, check_contribution_source, mean_metrics, model_layout, sum_streamed,
+    Aggregator, Contribution, Outputs, RoundRule, Source, SourceError, ValidationLimits,
+    apply_update, check_contribution_source, mean_metrics, model_layout,
 };
 use raftgrid_proto::v1::{Combine, Optimizer};
 
@@ -81,33 +84,36 @@ fn in_memory(
     aggregator.finish().ok().map(|next| (next.model, next.state))
 }
 
-fn streamed(
+fn in_slices(
     model: &[u8],
     state: Option<&[u8]>,
     files: &[(f64, Vec<u8>)],
     rule: RoundRule,
-    window: usize,
 ) -> Option<Step> {
-    let list: Vec<(u32, f64)> = (0..).zip(files.iter().map(|(weight, _)| *weight)).collect();
-    let inputs = Inputs {
-        model: &model,
-        state: state.as_ref().map(|state| state as &dyn Source),
-        contributions: &list,
-        open: &mut |at| Ok(Rc::new(files[at].1.as_slice())),
+    let slicing = Arc::new(Slicing::new(model_layout(&model).ok()?));
+    let limits = ValidationLimits::default();
+    let cut = |file: &[u8]| SlicedGradient::new(slicing.clone(), &file, &limits).ok();
+    let gradients: Vec<_> = files.iter().map(|(_, file)| cut(file)).collect::<Option<_>>()?;
+    let shards: Vec<u32> = (0..files.len() as u32).collect();
+    let next_slice = &mut |index, check: Check<'_>| {
+        let mut sum =
+            SliceSum::new(&slicing, index, &shards, rule.combine).map_err(SourceError::new)?;
+        for (shard, ((weight, file), gradient)) in (0..).zip(files.iter().zip(&gradients)) {
+            let norm = gradient.manifest().norm;
+            let summand = Summand { shard, weight: *weight, norm, checksum: None };
+            sum.add(summand, &gradient.read(index, &file.as_slice())?).map_err(SourceError::new)?;
+        }
+        let slice = sum.finish(rule.update_bits).map_err(SourceError::new)?;
+        check(&slice).map(|()| slice).map_err(SourceError::new)
     };
+    let manifests: Vec<_> = gradients.iter().map(|it| it.manifest().clone()).collect();
+    let state = state.as_ref().map(|state| state as &dyn Source);
     let mut next = Step::default();
-    let sizes = WindowSizes { sum_bytes: window, sorted_bytes: window };
-    let state = inputs.state;
     let mut update = Vec::new();
+    let outputs = Outputs { model: &mut next.0, state: &mut next.1 };
+    let update_file = UpdateFile { manifests: &manifests, sink: &mut update };
+    apply_slices((&model, state), &rule, &slicing, next_slice, outputs, Some(update_file)).ok()?;
     let mut again = Step::default();
-    sum_streamed(
-        inputs,
-        rule,
-        sizes,
-        Outputs { model: &mut next.0, state: &mut next.1 },
-        Some(&mut update),
-    )
-    .ok()?;
     let outputs = Outputs { model: &mut again.0, state: &mut again.1 };
     assert!(
         apply_update(&model, state, &update.as_slice(), &rule.optimizer, outputs).is_ok()
@@ -143,10 +149,7 @@ pub(crate) fn aggregate(choices: &mut Choices<'_>) -> bool {
             mean_metrics(&[(*weight, &metrics), (1.0, r#"{"loss":1e308}"#)]);
         }
         let next = in_memory(&model, state.as_deref(), &files, rule);
-        assert_eq!(
-            next,
-            streamed(&model, state.as_deref(), &files, rule, choices.pick(&[1 << 20, 64, 200]))
-        );
+        assert_eq!(next, in_slices(&model, state.as_deref(), &files, rule));
         let Some(mut next) = next else { return false };
         choices.damage(&mut next.1);
         model = next.0;

@@ -377,7 +377,6 @@ fn train(train: keys::Train) -> TrainSpec {
         platform: train.platform,
         openblas_coretype: train.openblas_coretype,
         private: train.private,
-        aggregators: train.aggregators,
         processes: train.processes,
         origin: train.from,
         keep_bytes: train.keep_bytes.0,

@@ -155,8 +155,6 @@ pub(crate) struct Train {
     #[serde(default)]
     pub(crate) private: bool,
     #[serde(default)]
-    pub(crate) aggregators: String,
-    #[serde(default)]
     pub(crate) processes: u32,
     #[serde(default)]
     pub(crate) from: String,

@@ -241,10 +241,7 @@ impl ReplicaMachine {
                 let free = raftgrid_store::Disk::free_bytes(&disk, Path::new(DATA))?;
                 Ok((free, free < raftgrid_store::limits::LOW_WATER_BYTES))
             }),
-            artifacts: ArtifactSettings {
-                inline: plan.all_inline || self.id == 1,
-                ..ArtifactSettings::default()
-            },
+            artifacts: ArtifactSettings::default(),
             // Simulated peers open no streams and so never report their version. The cluster stays
             // at its first version unless a client raises it.
             cluster_version_max: raftgrid_state_machine::CLUSTER_VERSION,

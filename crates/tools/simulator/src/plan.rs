@@ -128,9 +128,6 @@ pub struct RunSpec {
     /// Whether a client creates, uses and revokes tokens. Needs `kv_clients` 0, because the checker
     /// of keys doesn't know its writes.
     pub tokens: bool,
-    /// Whether all replicas make inline artifacts, as real ones would for such small models.
-    /// Otherwise most replicas use files.
-    pub all_inline: bool,
     pub workers: u32,
     /// Number of tasks that a worker runs at a time.
     pub slots: u32,
@@ -225,7 +222,6 @@ impl RunSpec {
         // Only some runs have keys, which keeps the mean cost of a seed low.
         plan.kv_clients = if rng.chance(300) { 2 } else { 0 };
         plan.tokens = plan.kv_clients == 0 && rng.chance(100);
-        plan.all_inline = rng.chance(300);
         // These draws come last, so that they don't change the plans of the other seeds.
         if focus.is_none() && strength > 0 && rng.chance(100) {
             plan.focus_on(Focus::Starts, rng);
@@ -310,7 +306,6 @@ impl RunSpec {
             restore: 0,
             kv_clients: 0,
             tokens: false,
-            all_inline: false,
             workers: u32::try_from(rng.between(1, 3)).unwrap_or(1),
             slots: 2,
             process_ms: 800,

@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use raftgrid_aggregation::slices::{SliceCall, SliceCallback, SliceClient, SliceError};
 use raftgrid_aggregation::{Source, SourceError};
-use raftgrid_proto::v1::{SlicePort, SliceResponse, TrainSpec};
+use raftgrid_proto::v1::{SlicePort, SliceResponse};
 use raftgrid_worker::holder::Holder;
 
 use crate::rng::mix;
@@ -62,11 +62,7 @@ impl SlicePorts {
     pub fn open(&self, shards: u32, fault: PortFault) -> (Arc<Holder>, SlicePort) {
         let mut ports = self.ports.lock();
         let address = ports.len().to_string();
-        let holder = Arc::new(Holder::new(
-            address.clone(),
-            Default::default(),
-            &TrainSpec { shards, ..TrainSpec::new() },
-        ));
+        let holder = Arc::new(Holder::new(address.clone(), shards));
         ports.insert(address.clone(), (Arc::downgrade(&holder), fault));
         (holder, SlicePort { token: address.clone(), address, ..SlicePort::default() })
     }

@@ -13,11 +13,11 @@ use raftgrid_aggregation::tensor_file::f32s;
 use raftgrid_aggregation::{
     Aggregator, Dtype, Layout, RoundRule, TensorFile, TensorSpec, TrainError, shard_seed,
 };
+use raftgrid_proto::task_types;
 use raftgrid_proto::v1::{
     Combine, Command_oneof_kind as Kind, DagEdge, DagTask, JobSpec, LearningRateSchedule,
     Optimizer, SetGroupQuota, SubmitJob, TaskSpec, TrainSpec,
 };
-use raftgrid_proto::{aggregators, task_types};
 use raftgrid_state_machine::limits::RETAIN_ROUNDS_MIN;
 
 use crate::digest::{blake3, sha256};
@@ -62,7 +62,7 @@ pub struct TrainScenario {
     pub pins_shards: bool,
     /// Otherwise each attempt computes other gradients.
     pub is_deterministic: bool,
-    /// The workers are its aggregators.
+    /// Its workers offer their gradients if the cluster allows it, as they do with large ones.
     pub sums_on_workers: bool,
     /// Each shard keeps a number from one step to the next. Its gradients depend on it.
     pub has_states: bool,
@@ -162,7 +162,8 @@ impl TrainScenario {
             _ => vec![("w", vec![3, 200]), ("b", vec![3]), ("v", vec![257])],
         };
         let optimizer = optimizer(&mut rng);
-        let combine = rng.chance(400).then(|| combine(&mut rng));
+        let combine =
+            rng.chance(if sums_on_workers { 100 } else { 500 }).then(|| combine(&mut rng));
         let in_spec = rng.chance(500);
         // Some jobs are long enough for a checkpoint.
         let is_long = rng.chance(200);
@@ -268,9 +269,6 @@ impl TrainScenario {
         train.rounds = self.rounds;
         train.seed = self.seed;
         train.verify = self.verify;
-        train.aggregators =
-            if self.sums_on_workers { aggregators::WORKERS } else { aggregators::REPLICAS }
-                .to_owned();
         train.retain_rounds = self.retain_rounds;
         train.sites = self.sites().iter().map(|site| (*site).to_owned()).collect();
         train.combine = self.combine_of_spec.clone().into();

@@ -230,7 +230,8 @@ impl Trainer {
             Some((version, _))
                 if version + 1 == wanted && (*version == 0 || self.state.is_some()) =>
             {
-                let is_sliced = self.holder.is_some() && self.unsliced_version != wanted;
+                let is_sliced = self.holder.as_ref().is_some_and(|(it, _)| it.exchanges_slices())
+                    && self.unsliced_version != wanted;
                 self.unsliced_version = wanted;
                 (
                     if is_sliced { ModelPart::PART_UPDATE_SLICES } else { ModelPart::PART_UPDATE },
@@ -382,7 +383,7 @@ impl Trainer {
         let weight = self.scenario.weight(round, shard);
         let digest = sha256(&bytes);
         let layout = model_layout(&model.as_slice()).expect("a verified model has a layout");
-        let holder = self.holder.as_ref().filter(|(holder, _)| holder.takes_next());
+        let holder = self.holder.as_ref().filter(|(holder, _)| holder.should_offer(round));
         let is_offer = holder.is_some_and(|(it, _)| {
             it.hold(round, &digest, layout, Arc::new(Bytes(bytes.clone()))).is_ok()
         });
@@ -417,7 +418,7 @@ impl Trainer {
         match response {
             Some(Response::NextShards(Ok(answer))) => {
                 self.steps = answer.steps.iter().cloned().collect();
-                self.holder.iter().for_each(|(holder, _)| holder.release(answer.rounds_committed));
+                self.holder.iter().for_each(|(holder, _)| holder.note_steps(answer));
                 if let Some(step) = answer.step_after_end.as_ref() {
                     self.has_job_ended = true;
                     self.steps.push_back(step.clone());
@@ -430,7 +431,7 @@ impl Trainer {
             }
             Some(Response::Model(Err(CallError::NotFound(_))))
                 if self.part == ModelPart::PART_UPDATE_SLICES => {}
-            // An inline model has no update, so the trainer downloads it.
+            // The update is no longer kept, so the trainer downloads the model.
             Some(Response::Model(Err(CallError::NotFound(_))))
                 if self.part != ModelPart::PART_MODEL =>
             {
@@ -532,7 +533,7 @@ impl Trainer {
     fn push_acked(&mut self, now_ms: u64, push: &Push, ack: &Ack, checks: &mut Checks) {
         if let Some((holder, _)) = self.holder.as_ref().filter(|_| push.is_offer) {
             let needs_bytes = ack.failure == FailureReason::REASON_UPLOAD_INCOMPLETE;
-            holder.note_offer(!needs_bytes);
+            holder.note_offer(push.round, !needs_bytes);
             if needs_bytes {
                 return self.stage =
                     Stage::Push(Box::new(Push { is_offer: false, ..push.clone() }));
@@ -540,9 +541,6 @@ impl Trainer {
         }
         checks.training.handle_ack(push, ack);
         let what = || format!("round {} shard {} of {}", push.round, push.shard, push.job);
-        if self.steps.len() == 1 {
-            self.steps.extend(ack.get_next().steps.iter().cloned());
-        }
         match (push.payload, ack.outcome) {
             (Payload::Correct, _) if ack.success => return self.after_success(push, true),
             (Payload::Correct, AckOutcome::ACK_OFFERED) => return self.after_success(push, false),

@@ -147,7 +147,6 @@ fn trainings_that_are_stopped_rewound_and_branched_give_the_same_models() {
         plan.focus_on(Focus::Training, &mut rng);
         plan.interruption = if seed.is_multiple_of(2) { 200 } else { 800 };
         plan.faults_ms = 70_000;
-        plan.all_inline = seed.is_multiple_of(3);
         let report = run_plan(Options { seed, nodes: 3, tasks: 0, sink: None }, plan);
         assert_eq!(report.violations, Vec::<String>::new(), "seed {seed}\n{}", report.tail);
         report.counts.iter().for_each(|(what, count)| *counts.entry(*what).or_default() += count);
@@ -172,31 +171,6 @@ fn a_cluster_that_is_restored_below_its_workers_gives_the_same_models() {
         restores += report.counts.get("restored").copied().unwrap_or(0);
     }
     assert!(restores > 0);
-}
-
-#[test]
-fn small_rounds_in_one_log_entry_give_the_same_models() {
-    let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
-    for seed in seeds(TRAINING_SEEDS) {
-        let mut rng = Rng::new(seed);
-        let mut plan = RunSpec::without_faults(&mut rng);
-        plan.focus_on(Focus::Training, &mut rng);
-        // With short steps, the gradients of a round arrive together.
-        plan.all_inline = true;
-        plan.workers = 3;
-        plan.process_ms = 8;
-        // A single replica gets all gradients.
-        let nodes = if seed.is_multiple_of(2) { 3 } else { 1 };
-        let report = run_plan(Options { seed, nodes, tasks: 0, sink: None }, plan);
-        assert_eq!(report.violations, Vec::<String>::new(), "seed {seed}\n{}", report.tail);
-        report.counts.iter().for_each(|(what, count)| *counts.entry(*what).or_default() += count);
-    }
-    println!("{counts:?}");
-    for what in
-        ["round committed with several gradients", "gradient again", "gradient refused", "crash"]
-    {
-        assert!(counts.get(what).is_some_and(|count| *count > 0), "no {what}: {counts:?}");
-    }
 }
 
 #[test]

@@ -30,3 +30,5 @@ pub const ATTEMPT_EXTRA: Duration = Duration::from_secs(3);
 pub const HINT_TIMEOUT: Duration = Duration::from_secs(2);
 
 const _: () = assert!(SHARD_WAIT_MS_MAX >= 1_000);
+/// The replicas store a gradient of fewer bytes. That is quicker than the calls for its slices.
+pub const OFFERED_BYTES_MIN: u64 = 128 << 10;

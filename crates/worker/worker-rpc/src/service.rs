@@ -2,11 +2,10 @@
 //!
 //! The token of a call identifies its task. Handlers that may block run on their own threads.
 
-use raftgrid_proto::limits::{INLINE_BYTES_MAX, RESULT_BYTES_MAX};
+use raftgrid_proto::limits::RESULT_BYTES_MAX;
 use std::io::Seek;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
 
 use futures::executor::block_on;
 use futures::{FutureExt, SinkExt};
@@ -28,7 +27,7 @@ use slog::{Logger, warn};
 
 use crate::acks::Acks;
 use crate::calls::Calls;
-use crate::limits::{PLACE_BYTES_MAX, SHARD_WAIT_MS_MAX, TOKEN_BYTES_MAX};
+use crate::limits::{OFFERED_BYTES_MIN, PLACE_BYTES_MAX, SHARD_WAIT_MS_MAX, TOKEN_BYTES_MAX};
 use crate::retry::{Caller, retry_until_fenced, stale};
 use crate::slice_port::SliceServer;
 use crate::slices::TOKEN_KEY;
@@ -212,7 +211,10 @@ impl TaskApi {
                 request.set_task_id(caller.task.task_id.clone());
                 request.set_lease_epoch(caller.task.epoch);
                 request.set_wait_ms(request.get_wait_ms().min(SHARD_WAIT_MS_MAX));
-                let response = api.wait_for_steps(&caller, request)?;
+                let control_plane = api.control_plane(&caller.task);
+                let response = retry_until_fenced(&caller, &api.parts.table, || {
+                    control_plane.next_shards(&request)
+                })?;
                 note_steps(&caller.task, &response);
                 Ok(response)
             });
@@ -223,31 +225,6 @@ impl TaskApi {
             // This fails only if the caller has ended the call.
             let _ = block_on(sent);
         });
-    }
-
-    /// Computes the next model in the meantime, if the leader offers its update (decision 0061).
-    /// Blocks.
-    fn wait_for_steps(
-        &self,
-        caller: &Caller,
-        mut request: NextShardsRequest,
-    ) -> Result<NextShardsResponse, RpcStatus> {
-        let control_plane = self.control_plane(&caller.task);
-        let started = Instant::now();
-        let version = self.parts.models.next_version(&caller.task);
-        request.set_wanted_model(version.unwrap_or(0));
-        let response =
-            retry_until_fenced(caller, &self.parts.table, || control_plane.next_shards(&request))?;
-        let is_offered = response.has_wanted_model && response.steps.is_empty();
-        let Some(version) = version.filter(|_| is_offered) else { return Ok(response) };
-        let api = self.clone();
-        let task = caller.task.clone();
-        self.calls.spawn(Some(task.lease()), move || {
-            api.parts.models.prefetch(&task, version, api.control_plane(&task).as_ref());
-        });
-        request.clear_wanted_model();
-        request.wait_ms -= started.elapsed().as_millis().min(request.wait_ms.into()) as u32;
-        retry_until_fenced(caller, &self.parts.table, || control_plane.next_shards(&request))
     }
 
     fn get_model(
@@ -298,9 +275,7 @@ impl TaskApi {
                     Some(location) => receive_file(&mut stream, &caller.task, &location)?,
                     None => receive_stream(&mut stream, &caller.task, &api.spools)?,
                 };
-                let ack = send(&api, &caller, received)?;
-                note_steps(&caller.task, ack.get_next());
-                Ok(ack)
+                send(&api, &caller, received)
             });
             let sent = match answer {
                 Ok(ack) => sink.success(ack),
@@ -375,8 +350,9 @@ impl TaskApi {
         let task = &caller.task;
         let parts = &self.parts;
         let control_plane = self.control_plane(&caller.task);
-        let is_large = head.total_bytes > INLINE_BYTES_MAX as u64;
-        let Some(holder) = task.holder.as_ref().filter(|holder| is_large && holder.takes_next())
+        let is_large = head.total_bytes >= OFFERED_BYTES_MIN;
+        let Some(holder) =
+            task.holder.as_ref().filter(|holder| is_large && holder.should_offer(head.round))
         else {
             return Ok(None);
         };
@@ -398,14 +374,14 @@ impl TaskApi {
                 let send = || control_plane.send_gradients(&offer, &mut std::io::empty());
                 let ack = retry_until_fenced(caller, &parts.table, send)?;
                 if ack.failure != FailureReason::REASON_UPLOAD_INCOMPLETE {
-                    holder.note_offer(true);
+                    holder.note_offer(head.round, true);
                     return Ok(Some(ack));
                 }
                 ack.reason
             }
             Err(error) => error.to_string(),
         };
-        holder.note_offer(false);
+        holder.note_offer(head.round, false);
         warn!(parts.logger, "the replicas store this gradient, which is slower; see --slice-addr";
             "job" => &task.job_id, "cause" => cause);
         Ok(None)
@@ -423,7 +399,7 @@ fn note_steps(task: &TaskContext, response: &NextShardsResponse) {
         task.remember_model(step.get_round(), step.get_model_digest());
     }
     if let Some(holder) = &task.holder {
-        holder.release(response.rounds_committed);
+        holder.note_steps(response);
     }
     if !response.get_steps().is_empty() {
         reach(Point::ShardsTaken);

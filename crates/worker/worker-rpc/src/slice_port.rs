@@ -133,11 +133,7 @@ mod tests {
     fn only_a_caller_with_the_certificate_and_the_token_of_a_running_attempt_gets_slices() {
         let folder = tempfile::tempdir().expect("a folder");
         let table = TaskTable::new();
-        let holder = Arc::new(Holder::new(
-            "secret".to_owned(),
-            folder.path().to_owned(),
-            &Default::default(),
-        ));
+        let holder = Arc::new(Holder::new("secret".to_owned(), 1));
         let task = Arc::new(TaskContext::from(TaskFacts {
             holder: Some(holder.clone()),
             ..TaskFacts::default()

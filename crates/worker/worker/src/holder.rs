@@ -1,61 +1,35 @@
 //! What an attempt serves at the worker's slice port: its gradients, until their round is
-//! committed, and the slices that it has summed (decision 0068). It fetches the sums of other
-//! workers while the round is still being summed. The simulator runs this code too.
+//! committed, and the slices that it has summed (decision 0068). The simulator runs this code too.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
-use protobuf::Message;
 use raftgrid_aggregation::limits::NORM_LIMIT_DEFAULT;
 use raftgrid_aggregation::slices::{
-    SliceCall, SliceCallback, SliceClient, SliceError, SlicedGradient, Slicing, fetch_request,
-    sum_slice,
+    RoundBackoff, SliceCall, SliceCallback, SliceClient, SliceError, SlicedGradient, Slicing,
+    fetch_request, sum_slice,
 };
 use raftgrid_aggregation::{Layout, Source, ValidationError, ValidationLimits};
 use raftgrid_base::panics::contain;
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::v1::{
-    GetSliceRequest, Slice, SlicePort, SliceResponse, SumSliceRequest, SummedSlice, TrainSpec,
+    GetSliceRequest, NextShardsResponse, Slice, SlicePort, SliceResponse, SumSliceRequest,
 };
-use tempfile::SpooledTempFile;
-
-use crate::limits::{OFFERS_SKIPPED_MAX, PREFETCHES_MAX, SUMS_IN_MEMORY_BYTES_MAX};
 
 /// The file of a gradient.
 pub type GradientFile = Arc<dyn Source + Send + Sync>;
 
 type Held = Arc<(SlicedGradient, GradientFile)>;
 
-/// The slices of one update.
+/// The slices of one update that this worker has summed.
+#[derive(Default)]
 struct Sums {
     inputs_hash: Vec<u8>,
-    file: SpooledTempFile,
-    /// By index: offset and length in the file.
-    places: BTreeMap<u32, (u64, usize)>,
+    by_index: BTreeMap<u32, Slice>,
 }
 
-impl Sums {
-    /// A slice replaces one of the same length, so the file never outgrows the update.
-    fn put(&mut self, index: u32, slice: &Slice) -> io::Result<()> {
-        let bytes = slice.write_to_bytes()?;
-        let offset = match self.places.get(&index) {
-            Some((offset, length)) if *length == bytes.len() => {
-                self.file.seek(SeekFrom::Start(*offset))?
-            }
-            Some(_) => return Ok(()),
-            None => self.file.seek(SeekFrom::End(0))?,
-        };
-        self.file.write_all(&bytes)?;
-        self.places.insert(index, (offset, bytes.len()));
-        Ok(())
-    }
-}
-
-/// Fetches the slices of an update, unless the holder has them already.
+/// Fetches the slices of an update, unless the holder has summed them itself.
 pub struct CachedSums<'a> {
     pub holder: &'a Holder,
     pub others: &'a dyn SliceClient,
@@ -74,32 +48,30 @@ impl SliceClient for CachedSums<'_> {
 
 /// A sum that waits for its inputs.
 struct Gathering {
+    slicing: Arc<Slicing>,
     request: SumSliceRequest,
     slices: Vec<Result<Slice, SliceError>>,
     missing: usize,
     done: SliceCallback,
 }
 
-/// Doubles the number of gradients that are stored after each refused offer. A refusal can take
-/// seconds.
+/// Decides whether the attempt offers a gradient, or lets the replicas store it.
 #[derive(Default)]
-struct Refusals {
-    pause: u32,
-    left: u32,
+struct Offers {
+    /// The cluster says this with each step.
+    are_allowed: bool,
+    was_last_taken: bool,
+    refusals: RoundBackoff,
 }
 
 pub struct Holder {
     /// The token of its `SlicePort`.
     pub token: String,
-    /// For sums that are too large for the memory.
-    folder: PathBuf,
-    limits: ValidationLimits,
     shards: usize,
     /// By SHA-256 and round.
     gradients: Mutex<BTreeMap<(Vec<u8>, u64), Held>>,
-    sums: Mutex<Option<Sums>>,
-    prefetches: AtomicUsize,
-    refusals: Mutex<Refusals>,
+    sums: Mutex<Sums>,
+    offers: Mutex<Offers>,
 }
 
 impl std::fmt::Debug for Holder {
@@ -117,29 +89,28 @@ fn response_with(slice: Slice) -> SliceResponse {
 }
 
 impl Holder {
-    pub fn new(token: String, folder: PathBuf, train: &TrainSpec) -> Self {
-        let norm_max =
-            Some(if train.norm_limit > 0.0 { train.norm_limit } else { NORM_LIMIT_DEFAULT });
+    /// `shards` is their number in the job.
+    pub fn new(token: String, shards: u32) -> Self {
         Self {
             token,
-            folder,
-            limits: ValidationLimits { norm_max, ..ValidationLimits::default() },
-            shards: train.shards as usize,
+            shards: shards as usize,
             gradients: Mutex::default(),
             sums: Mutex::default(),
-            prefetches: AtomicUsize::default(),
-            refusals: Mutex::default(),
+            offers: Mutex::default(),
         }
     }
 
-    /// Returns whether to offer the next gradient. Otherwise it is stored.
-    pub fn takes_next(&self) -> bool {
-        let mut refusals = self.refusals.lock();
-        if refusals.left == 0 {
-            return true;
-        }
-        refusals.left -= 1;
-        false
+    /// Returns whether to offer a gradient of this round. Otherwise the replicas store it.
+    pub fn should_offer(&self, round: u64) -> bool {
+        let offers = self.offers.lock();
+        offers.are_allowed && offers.refusals.allows(round)
+    }
+
+    /// Returns whether to fetch updates from the other workers. A worker that the replicas can't
+    /// reach may not reach those either.
+    pub fn exchanges_slices(&self) -> bool {
+        let offers = self.offers.lock();
+        offers.are_allowed && offers.was_last_taken
     }
 
     /// Checks a gradient, and serves it from now on. An invalid one must go to the replicas, which
@@ -151,27 +122,29 @@ impl Holder {
         model: Layout,
         file: GradientFile,
     ) -> Result<(), ValidationError> {
-        let gradient =
-            SlicedGradient::new(Arc::new(Slicing::new(model)), file.as_ref(), &self.limits)?;
+        let limits =
+            ValidationLimits { norm_max: Some(NORM_LIMIT_DEFAULT), ..ValidationLimits::default() };
+        let gradient = SlicedGradient::new(Arc::new(Slicing::new(model)), file.as_ref(), &limits)?;
         if raftgrid_base::mutant::on("slice_survives_withdrawal")
             && self.gradients.lock().keys().all(|it| it.1 != round)
         {
-            *self.sums.lock() = None;
+            *self.sums.lock() = Sums::default();
         }
         self.gradients.lock().insert((digest.to_vec(), round), Arc::new((gradient, file)));
         Ok(())
     }
 
     /// Records whether the replicas have taken an offer, or need the bytes.
-    pub fn note_offer(&self, is_taken: bool) {
-        let mut refusals = self.refusals.lock();
-        let pause = if is_taken { 0 } else { (2 * refusals.pause + 1).min(OFFERS_SKIPPED_MAX) };
-        *refusals = Refusals { left: refusals.pause.min(pause), pause };
+    pub fn note_offer(&self, round: u64, is_taken: bool) {
+        let mut offers = self.offers.lock();
+        offers.was_last_taken = is_taken;
+        offers.refusals.record(round, is_taken);
     }
 
-    /// Frees the gradients of the rounds that are committed.
-    pub fn release(&self, rounds_committed: u64) {
-        self.gradients.lock().retain(|(_, round), _| *round >= rounds_committed);
+    /// Frees the gradients of committed rounds, and notes whether the cluster takes offers.
+    pub fn note_steps(&self, steps: &NextShardsResponse) {
+        self.gradients.lock().retain(|(_, round), _| *round >= steps.rounds_committed);
+        self.offers.lock().are_allowed = steps.may_offer;
     }
 
     /// Serves a call of the slice port. `others` fetches the inputs of a sum. It computes and reads
@@ -203,16 +176,10 @@ impl Holder {
     }
 
     fn summed(&self, request: &GetSliceRequest) -> Result<Slice, SliceError> {
-        let mut sums = self.sums.lock();
-        let sums = sums.as_mut().filter(|sums| sums.inputs_hash == request.digest);
-        let found = sums.and_then(|sums| Some((*sums.places.get(&request.index)?, &mut sums.file)));
-        let ((offset, length), file) =
-            found.ok_or_else(|| unavailable("the worker doesn't have this slice"))?;
-        let mut bytes = vec![0; length];
-        file.seek(SeekFrom::Start(offset))
-            .and_then(|_| file.read_exact(&mut bytes))
-            .map_err(unavailable)?;
-        Slice::parse_from_bytes(&bytes).map_err(unavailable)
+        let sums = self.sums.lock();
+        let found =
+            sums.by_index.get(&request.index).filter(|_| sums.inputs_hash == request.digest);
+        found.cloned().ok_or_else(|| unavailable("the worker doesn't have this slice"))
     }
 
     fn gather(
@@ -224,16 +191,14 @@ impl Holder {
         // So the job's model limits the memory of a call, and the size of the kept sums.
         let held = self.gradients.lock().values().next().cloned();
         let fits = |held: &Held| {
-            held.0.slicing().has_slice(&request)
+            (request.index as usize) < held.0.slicing().count()
                 && (1..=self.shards).contains(&request.inputs.len())
         };
         let Some(held) = held.filter(fits) else {
             return done(Err(unavailable("the sum doesn't fit the gradients of this worker")));
         };
-        request.summed.iter().for_each(|summed| self.prefetch(&request, summed, &held, others));
         if raftgrid_base::mutant::on("slice_survives_withdrawal") {
-            let digest =
-                self.sums.lock().as_ref().map(|sums| sums.inputs_hash.clone()).unwrap_or_default();
+            let digest = self.sums.lock().inputs_hash.clone();
             if let Ok(kept) =
                 self.summed(&GetSliceRequest { digest, index: request.index, ..Default::default() })
             {
@@ -246,7 +211,9 @@ impl Holder {
             inputs.map(|it| (it.holder.take(), it.digest.clone(), it.take_slice())).collect();
         let slices = vec![Ok(Slice::new()); inputs.len()];
         let missing = inputs.len();
-        let gathering = Arc::new(Mutex::new(Some(Gathering { request, slices, missing, done })));
+        let slicing = held.0.slicing().clone();
+        let gathering =
+            Arc::new(Mutex::new(Some(Gathering { slicing, request, slices, missing, done })));
         for (at, (holder, digest, stored)) in inputs.into_iter().enumerate() {
             let this = self.clone();
             let gathering = gathering.clone();
@@ -262,40 +229,6 @@ impl Holder {
         }
     }
 
-    /// Fetches the sum of another worker. If that fails, the worker fetches it when it needs it.
-    fn prefetch(
-        self: &Arc<Self>,
-        request: &SumSliceRequest,
-        summed: &SummedSlice,
-        held: &Held,
-        others: &dyn SliceClient,
-    ) {
-        let Some(port) =
-            request.inputs.get(summed.input as usize).and_then(|input| input.holder.as_ref())
-        else {
-            return;
-        };
-        let has_room = |running: usize| (running < PREFETCHES_MAX).then_some(running + 1);
-        if self.prefetches.fetch_update(Ordering::Relaxed, Ordering::Relaxed, has_room).is_err() {
-            return;
-        }
-        let this = self.clone();
-        let held = held.clone();
-        let index = summed.index;
-        let inputs_hash = request.inputs_hash.clone();
-        let keep = move |response: Result<SliceResponse, SliceError>| {
-            this.prefetches.fetch_sub(1, Ordering::Relaxed);
-            if let Ok(response) = response
-                && held.0.slicing().fits(index as usize, response.get_slice())
-                && let Some(sums) =
-                    this.sums.lock().as_mut().filter(|sums| sums.inputs_hash == inputs_hash)
-            {
-                let _ = sums.put(index, response.get_slice());
-            }
-        };
-        others.call(port, fetch_request(&request.inputs_hash, index), Box::new(keep));
-    }
-
     /// The last input makes the sum.
     fn add(
         &self,
@@ -308,28 +241,24 @@ impl Holder {
             gathering.missing -= 1;
             gathering.missing == 0
         });
-        let Some(Gathering { request, slices, done, .. }) = complete else { return };
-        let sum = contain(|| sum_slice(&request, &slices))
+        let Some(Gathering { slicing, request, slices, done, .. }) = complete else { return };
+        let sum = contain(|| sum_slice(&slicing, &request, &slices))
             .map_err(unavailable)
             .and_then(|it| it.map_err(unavailable));
-        done(sum.and_then(|slice| {
-            self.keep(&request, &slice)
-                .map_err(|error| unavailable(format!("failed to keep the sum: {error}")))?;
+        done(sum.map(|slice| {
+            self.keep(request, &slice);
             reach(Point::SliceSummed);
-            Ok(response_with(slice))
+            response_with(slice)
         }));
     }
 
     /// Replaces the slices of an earlier update.
-    fn keep(&self, request: &SumSliceRequest, slice: &Slice) -> io::Result<()> {
+    fn keep(&self, request: SumSliceRequest, slice: &Slice) {
         let mut sums = self.sums.lock();
-        sums.take_if(|sums| sums.inputs_hash != request.inputs_hash);
-        let sums = sums.get_or_insert_with(|| Sums {
-            inputs_hash: request.inputs_hash.clone(),
-            file: tempfile::spooled_tempfile_in(SUMS_IN_MEMORY_BYTES_MAX, &self.folder),
-            places: BTreeMap::new(),
-        });
-        sums.put(request.index, slice)
+        if sums.inputs_hash != request.inputs_hash {
+            *sums = Sums { inputs_hash: request.inputs_hash, by_index: BTreeMap::new() };
+        }
+        sums.by_index.insert(request.index, slice.clone());
     }
 }
 
@@ -369,11 +298,7 @@ mod tests {
             shape: vec![1],
         }])
         .unwrap();
-        let holder = Arc::new(Holder::new(
-            String::new(),
-            PathBuf::new(),
-            &TrainSpec { shards: 2, ..TrainSpec::new() },
-        ));
+        let holder = Arc::new(Holder::new(String::new(), 2));
         let file = InMemory(layout.write_concatenated(&1_f32.to_le_bytes()).unwrap());
         holder.hold(0, b"digest", layout, Arc::new(file)).unwrap();
         let own = holder
@@ -391,12 +316,7 @@ mod tests {
             let inputs = (0..shards)
                 .map(|shard| SliceInput { shard, weight: 1.0, ..first.clone() })
                 .collect();
-            let request = SumSliceRequest {
-                index,
-                elements: vec![elements],
-                inputs,
-                ..SumSliceRequest::new()
-            };
+            let request = SumSliceRequest { index, inputs, ..SumSliceRequest::new() };
             let (sender, answer) = std::sync::mpsc::channel();
             holder.serve(
                 SliceCall::Sum(Box::new(request)),
@@ -410,7 +330,7 @@ mod tests {
             [is_summed(1, 1, 2), is_summed(0, 9, 2), is_summed(0, 1, 3), is_summed(0, 1, 0)],
             [false; 4]
         );
-        holder.release(1);
+        holder.note_steps(&NextShardsResponse { rounds_committed: 1, ..Default::default() });
         assert!(!is_summed(0, 1, 2), "it has no gradient in an open round");
     }
 }

@@ -50,12 +50,6 @@ pub const TASK_DIRS_KEPT: usize = 64;
 /// Models up to this many bytes are kept in sealed memory, and larger ones in a read-only file.
 /// Processes map both.
 pub const MODEL_IN_MEMORY_BYTES_MAX: u64 = 256 * 1024 * 1024;
-/// Sums of other workers that an attempt fetches at the same time, while the round is summed.
-pub const PREFETCHES_MAX: usize = 64;
-/// Bytes of summed slices that an attempt keeps in memory. More go into a file.
-pub const SUMS_IN_MEMORY_BYTES_MAX: usize = 64 << 20;
-/// Most gradients that an attempt stores, after the replicas have refused its offers many times.
-pub const OFFERS_SKIPPED_MAX: u32 = 64;
 /// Versions of a model that are cached for each job.
 pub const MODELS_KEPT: usize = 2;
 /// Jobs with cached models. The least recently used one loses them.

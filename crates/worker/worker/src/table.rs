@@ -46,7 +46,7 @@ pub struct TaskFacts {
     pub gpu_ids: Vec<String>,
     /// Paths that are stored when the task ends.
     pub outputs: Vec<String>,
-    /// `None` unless the workers are the aggregators of its job.
+    /// `None` unless the workers may be the aggregators of its job.
     pub holder: Option<Arc<Holder>>,
 }
 

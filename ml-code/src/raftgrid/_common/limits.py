@@ -94,9 +94,6 @@ PROGRESS_AFTER_S = 3.0
 """A shorter transfer shows no progress."""
 PROGRESS_LINE_EVERY_S = 30.0
 """Time between two lines about a transfer, if they go into a log."""
-OFFERED_STEPS_S = 0.1
-"""How long the steps that come with an acknowledgement are used. Later, other trainers may have
-them."""
 
 SELFTEST_RECORDS_BYTES_MAX = 128 << 20
 """The first run of the self-test ends when its records have this size."""

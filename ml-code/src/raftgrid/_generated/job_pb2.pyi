@@ -42,7 +42,7 @@ FINDING_NONDETERMINISTIC: FindingKind
 FINDING_UNDECIDED: FindingKind
 
 class TrainSpec(_message.Message):
-    __slots__ = ("shards", "trainers", "rounds", "quorum", "seed", "verify", "platform", "openblas_coretype", "retain_rounds", "initial_model", "optimizer", "combine", "norm_limit", "private", "aggregators", "processes", "origin", "keep_bytes", "tolerance", "sites", "min_contributions", "round_deadline_ms", "extensions_max", "on_shortfall")
+    __slots__ = ("shards", "trainers", "rounds", "quorum", "seed", "verify", "platform", "openblas_coretype", "retain_rounds", "initial_model", "optimizer", "combine", "norm_limit", "private", "processes", "origin", "keep_bytes", "tolerance", "sites", "min_contributions", "round_deadline_ms", "extensions_max", "on_shortfall")
     SHARDS_FIELD_NUMBER: _ClassVar[int]
     TRAINERS_FIELD_NUMBER: _ClassVar[int]
     ROUNDS_FIELD_NUMBER: _ClassVar[int]
@@ -57,7 +57,6 @@ class TrainSpec(_message.Message):
     COMBINE_FIELD_NUMBER: _ClassVar[int]
     NORM_LIMIT_FIELD_NUMBER: _ClassVar[int]
     PRIVATE_FIELD_NUMBER: _ClassVar[int]
-    AGGREGATORS_FIELD_NUMBER: _ClassVar[int]
     PROCESSES_FIELD_NUMBER: _ClassVar[int]
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
     KEEP_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -81,7 +80,6 @@ class TrainSpec(_message.Message):
     combine: _ml_pb2.Combine
     norm_limit: float
     private: bool
-    aggregators: str
     processes: int
     origin: str
     keep_bytes: int
@@ -91,7 +89,7 @@ class TrainSpec(_message.Message):
     round_deadline_ms: int
     extensions_max: int
     on_shortfall: str
-    def __init__(self, shards: _Optional[int] = ..., trainers: _Optional[int] = ..., rounds: _Optional[int] = ..., quorum: _Optional[int] = ..., seed: _Optional[int] = ..., verify: _Optional[float] = ..., platform: _Optional[str] = ..., openblas_coretype: _Optional[str] = ..., retain_rounds: _Optional[int] = ..., initial_model: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., norm_limit: _Optional[float] = ..., private: bool = ..., aggregators: _Optional[str] = ..., processes: _Optional[int] = ..., origin: _Optional[str] = ..., keep_bytes: _Optional[int] = ..., tolerance: _Optional[float] = ..., sites: _Optional[_Iterable[str]] = ..., min_contributions: _Optional[int] = ..., round_deadline_ms: _Optional[int] = ..., extensions_max: _Optional[int] = ..., on_shortfall: _Optional[str] = ...) -> None: ...
+    def __init__(self, shards: _Optional[int] = ..., trainers: _Optional[int] = ..., rounds: _Optional[int] = ..., quorum: _Optional[int] = ..., seed: _Optional[int] = ..., verify: _Optional[float] = ..., platform: _Optional[str] = ..., openblas_coretype: _Optional[str] = ..., retain_rounds: _Optional[int] = ..., initial_model: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., norm_limit: _Optional[float] = ..., private: bool = ..., processes: _Optional[int] = ..., origin: _Optional[str] = ..., keep_bytes: _Optional[int] = ..., tolerance: _Optional[float] = ..., sites: _Optional[_Iterable[str]] = ..., min_contributions: _Optional[int] = ..., round_deadline_ms: _Optional[int] = ..., extensions_max: _Optional[int] = ..., on_shortfall: _Optional[str] = ...) -> None: ...
 
 class JobSpec(_message.Message):
     __slots__ = ("name", "type", "task_data", "task", "train", "bundle_digest", "gang", "dag", "array", "sweep", "min_at_sites")

@@ -139,14 +139,13 @@ class SlicePort(_message.Message):
     def __init__(self, address: _Optional[str] = ..., certificate: _Optional[str] = ..., token: _Optional[str] = ...) -> None: ...
 
 class Ack(_message.Message):
-    __slots__ = ("success", "outcome", "reason", "position", "resume_offset", "failure", "next", "digest", "ledger_head")
+    __slots__ = ("success", "outcome", "reason", "position", "resume_offset", "failure", "digest", "ledger_head")
     SUCCESS_FIELD_NUMBER: _ClassVar[int]
     OUTCOME_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
     RESUME_OFFSET_FIELD_NUMBER: _ClassVar[int]
     FAILURE_FIELD_NUMBER: _ClassVar[int]
-    NEXT_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
     LEDGER_HEAD_FIELD_NUMBER: _ClassVar[int]
     success: bool
@@ -155,10 +154,9 @@ class Ack(_message.Message):
     position: int
     resume_offset: int
     failure: _types_pb2.FailureReason
-    next: NextShardsResponse
     digest: bytes
     ledger_head: LedgerHead
-    def __init__(self, success: bool = ..., outcome: _Optional[_Union[AckOutcome, str]] = ..., reason: _Optional[str] = ..., position: _Optional[int] = ..., resume_offset: _Optional[int] = ..., failure: _Optional[_Union[_types_pb2.FailureReason, str]] = ..., next: _Optional[_Union[NextShardsResponse, _Mapping]] = ..., digest: _Optional[bytes] = ..., ledger_head: _Optional[_Union[LedgerHead, _Mapping]] = ...) -> None: ...
+    def __init__(self, success: bool = ..., outcome: _Optional[_Union[AckOutcome, str]] = ..., reason: _Optional[str] = ..., position: _Optional[int] = ..., resume_offset: _Optional[int] = ..., failure: _Optional[_Union[_types_pb2.FailureReason, str]] = ..., digest: _Optional[bytes] = ..., ledger_head: _Optional[_Union[LedgerHead, _Mapping]] = ...) -> None: ...
 
 class LedgerHead(_message.Message):
     __slots__ = ("job_created_at_ms", "rounds", "hash")
@@ -279,22 +277,20 @@ class ShardStep(_message.Message):
     def __init__(self, round: _Optional[int] = ..., shard: _Optional[int] = ..., num_shards: _Optional[int] = ..., seed: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., previous_digest: _Optional[bytes] = ..., previous_round: _Optional[int] = ..., replay: _Optional[_Iterable[_Union[ShardStep, _Mapping]]] = ..., gradient_digest: _Optional[bytes] = ..., sync_messages: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class NextShardsRequest(_message.Message):
-    __slots__ = ("job_id", "task_id", "lease_epoch", "wait_ms", "wanted_model", "stop", "problem")
+    __slots__ = ("job_id", "task_id", "lease_epoch", "wait_ms", "stop", "problem")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     LEASE_EPOCH_FIELD_NUMBER: _ClassVar[int]
     WAIT_MS_FIELD_NUMBER: _ClassVar[int]
-    WANTED_MODEL_FIELD_NUMBER: _ClassVar[int]
     STOP_FIELD_NUMBER: _ClassVar[int]
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     task_id: str
     lease_epoch: int
     wait_ms: int
-    wanted_model: int
     stop: bool
     problem: ScriptProblem
-    def __init__(self, job_id: _Optional[str] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., wait_ms: _Optional[int] = ..., wanted_model: _Optional[int] = ..., stop: bool = ..., problem: _Optional[_Union[ScriptProblem, _Mapping]] = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., wait_ms: _Optional[int] = ..., stop: bool = ..., problem: _Optional[_Union[ScriptProblem, _Mapping]] = ...) -> None: ...
 
 class ScriptProblem(_message.Message):
     __slots__ = ("refusal", "nondeterministic_operation")
@@ -305,7 +301,7 @@ class ScriptProblem(_message.Message):
     def __init__(self, refusal: _Optional[str] = ..., nondeterministic_operation: _Optional[str] = ...) -> None: ...
 
 class NextShardsResponse(_message.Message):
-    __slots__ = ("steps", "finished", "phase", "rounds", "rounds_committed", "model_version", "has_model", "model", "has_wanted_model", "step_after_end", "pins_shards")
+    __slots__ = ("steps", "finished", "phase", "rounds", "rounds_committed", "model_version", "has_model", "may_offer", "step_after_end", "pins_shards")
     STEPS_FIELD_NUMBER: _ClassVar[int]
     FINISHED_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
@@ -313,8 +309,7 @@ class NextShardsResponse(_message.Message):
     ROUNDS_COMMITTED_FIELD_NUMBER: _ClassVar[int]
     MODEL_VERSION_FIELD_NUMBER: _ClassVar[int]
     HAS_MODEL_FIELD_NUMBER: _ClassVar[int]
-    MODEL_FIELD_NUMBER: _ClassVar[int]
-    HAS_WANTED_MODEL_FIELD_NUMBER: _ClassVar[int]
+    MAY_OFFER_FIELD_NUMBER: _ClassVar[int]
     STEP_AFTER_END_FIELD_NUMBER: _ClassVar[int]
     PINS_SHARDS_FIELD_NUMBER: _ClassVar[int]
     steps: _containers.RepeatedCompositeFieldContainer[ShardStep]
@@ -324,8 +319,7 @@ class NextShardsResponse(_message.Message):
     rounds_committed: int
     model_version: int
     has_model: bool
-    model: bytes
-    has_wanted_model: bool
+    may_offer: bool
     step_after_end: ShardStep
     pins_shards: bool
-    def __init__(self, steps: _Optional[_Iterable[_Union[ShardStep, _Mapping]]] = ..., finished: bool = ..., phase: _Optional[str] = ..., rounds: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., has_model: bool = ..., model: _Optional[bytes] = ..., has_wanted_model: bool = ..., step_after_end: _Optional[_Union[ShardStep, _Mapping]] = ..., pins_shards: bool = ...) -> None: ...
+    def __init__(self, steps: _Optional[_Iterable[_Union[ShardStep, _Mapping]]] = ..., finished: bool = ..., phase: _Optional[str] = ..., rounds: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., has_model: bool = ..., may_offer: bool = ..., step_after_end: _Optional[_Union[ShardStep, _Mapping]] = ..., pins_shards: bool = ...) -> None: ...

@@ -19,9 +19,6 @@ CHUNK_BYTES = 256 << 10
 COMMAND_BYTES_MAX = 256 << 10
 """Largest proposal, in bytes: an encoded `CommandBatch`. Replicas refuse larger ones."""
 
-INLINE_BYTES_MAX = 16 << 10
-"""Size of a gradient, model or optimizer state that a command may contain."""
-
 SESSION_CALLS_MAX = 4_096
 """Most calls in one batch of a session. Replicas refuse larger batches."""
 

@@ -31,7 +31,6 @@ from .._common.limits import (
     COMMIT_POLL_S,
     CORRUPT_ATTEMPTS_MAX,
     NEXT_SHARDS_WAIT_MS,
-    OFFERED_STEPS_S,
     ONE_CHUNK_BYTES_MAX,
     PROBLEM_CHARACTERS_MAX,
     RETRY_FIRST_S,
@@ -109,10 +108,6 @@ class WorkerdBackend:
         self._parent = os.getppid()
         self._jitter = random.Random()  # retries must not change the state of the script's `random`
         self._steps: Deque[StepInfo] = deque()
-        self._small_model = b""
-        """The model that came with the last steps."""
-        self._early_steps: Optional[Tuple[float, ml_pb2.NextShardsResponse]] = None
-        """The steps that came with the last acknowledgement, and when they came."""
         self._offered_round: Optional[int] = None
         """The round of the last gradient, if the worker holds it."""
         self._final_version: Optional[int] = None
@@ -188,7 +183,7 @@ class WorkerdBackend:
 
     def next_step(self) -> Optional[StepInfo]:
         while not self._steps:
-            response = self._next_shards()
+            response = self._ask_for_steps(NEXT_SHARDS_WAIT_MS)
             if response.has_model and response.pins_shards != self._pins_shards:
                 raise ScriptRefused(
                     "only a job whose first model came from raftgrid.Run can use it, and it must: "
@@ -198,7 +193,6 @@ class WorkerdBackend:
                 return _step_info(response.step_after_end)._replace(is_after_end=True)
             self._steps.extend(_step_info(step) for step in response.steps)
             if self._steps:
-                self._small_model = response.model
                 break
             if response.phase in ("JOB_FAILED", "JOB_REJECTED"):
                 # The code after the loop would take the model for a trained one.
@@ -213,13 +207,6 @@ class WorkerdBackend:
             time.sleep(RETRY_FIRST_S)  # workerd may answer without waiting
         return self._steps.popleft()
 
-    def _next_shards(self) -> ml_pb2.NextShardsResponse:
-        early = self._early_steps
-        self._early_steps = None
-        if early is not None and time.monotonic() - early[0] < OFFERED_STEPS_S:
-            return early[1]
-        return self._ask_for_steps(NEXT_SHARDS_WAIT_MS)
-
     def _ask_for_steps(self, wait_ms: int, **fields: Any) -> ml_pb2.NextShardsResponse:
         job_id = self.info.job_id
         task_id = self.info.task_id
@@ -233,12 +220,6 @@ class WorkerdBackend:
         )
 
     def get_model(self, version: Optional[int], digest: bytes) -> Tuple[int, Buffer]:
-        if (
-            version is not None
-            and self._small_model
-            and hashlib.sha256(self._small_model).digest() == digest
-        ):
-            return version, self._small_model
         corrupt = 0
         download = _Download(version, digest)
         while True:
@@ -360,10 +341,6 @@ class WorkerdBackend:
                 count=rows.length,
             )
         ack = self._send_gradient(file, first)
-        # The answer may list steps that this process has already.
-        self._early_steps = (
-            (time.monotonic(), ack.next) if ack.next.steps and not self._steps else None
-        )
         if ack.outcome == ml_pb2.ACK_OFFERED:
             self._offered_round = step.round
         return _push_result(ack)

@@ -18,9 +18,9 @@ pub type Check<'a> = &'a dyn Fn(&Slice) -> Result<(), SliceError>;
 /// Returns the slice with this index, after it has passed the check. The indices come in order.
 pub type NextSlice<'a> = &'a mut dyn FnMut(usize, Check<'_>) -> Result<Slice, SourceError>;
 
-/// Receives the same file as the update of [`crate::sum_streamed`].
+/// Receives the update as a file, which [`crate::apply_update`] takes.
 pub struct UpdateFile<'a> {
-    /// One for each summed gradient. They must have passed [`super::CheckedManifest::new`].
+    /// One for each summed gradient. Those of workers must pass [`super::CheckedManifest::new`].
     pub manifests: &'a [SliceManifest],
     pub sink: &'a mut dyn Sink,
 }

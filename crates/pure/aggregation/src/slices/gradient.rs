@@ -26,25 +26,33 @@ impl SlicedGradient {
         file: &dyn Source,
         limits: &ValidationLimits,
     ) -> Result<Self, ValidationError> {
-        let placed = PlacedContribution::read(slicing.model(), file, limits.bytes_max)?;
-        let manifest = SliceManifest {
-            tensors: placed
-                .places()
-                .iter()
-                .map(|place| empty_piece(&place.encoding, place.is_change))
-                .collect(),
-            norm: placed.check_data(slicing.model(), file, limits.norm_max)?,
-            total_bytes: file.total_bytes(),
-            ..SliceManifest::default()
-        };
-        let mut gradient = Self { slicing, placed, manifest };
+        let mut gradient = Self::open(slicing, file, limits)?;
+        gradient.manifest.norm =
+            gradient.placed.check_data(gradient.slicing.model(), file, limits.norm_max)?;
         let checksums =
             (0..gradient.slicing.count()).map(|index| Ok(checksum(&gradient.read(index, file)?)));
         gradient.manifest.checksums = checksums.collect::<Result<_, SourceError>>()?;
         Ok(gradient)
     }
 
-    pub fn slicing(&self) -> &Slicing {
+    /// Opens a file that was checked before, and reads none of its values. The manifest has no
+    /// norm and no checksums.
+    pub fn open(
+        slicing: Arc<Slicing>,
+        file: &dyn Source,
+        limits: &ValidationLimits,
+    ) -> Result<Self, ValidationError> {
+        let placed = PlacedContribution::read(slicing.model(), file, limits.bytes_max)?;
+        let places = placed.places().iter();
+        let manifest = SliceManifest {
+            tensors: places.map(|place| empty_piece(&place.encoding, place.is_change)).collect(),
+            total_bytes: file.total_bytes(),
+            ..SliceManifest::default()
+        };
+        Ok(Self { slicing, placed, manifest })
+    }
+
+    pub fn slicing(&self) -> &Arc<Slicing> {
         &self.slicing
     }
 
@@ -52,8 +60,7 @@ impl SlicedGradient {
         &self.manifest
     }
 
-    /// Reads a slice from the gradient's file. Panics unless the manifest has a checksum for
-    /// `index`.
+    /// Reads a slice from the gradient's file. Panics unless the model has this slice.
     pub fn read(&self, index: usize, file: &dyn Source) -> Result<Slice, SourceError> {
         let read = |at: Range<u64>| {
             let mut data = vec![0; (at.end - at.start) as usize];

@@ -2,16 +2,15 @@
 
 use std::sync::Arc;
 
-use raftgrid_proto::limits::SCALE_BLOCK_ELEMENTS;
 use raftgrid_proto::v1::{PieceEncoding, Slice, SlicePiece, SumSliceRequest};
 
 use super::pieces::{SliceError, check, checksum, empty_piece};
+use super::slicing::Slicing;
 use crate::combine::{Combine, Combiner};
 use crate::contribution::clipping_factor;
-use crate::dtype::Dtype;
-use crate::limits::SLICE_ELEMENTS_MAX;
+use crate::quantization::Bits;
 use crate::rule::update_bits;
-use crate::tensor_file::{Layout, TensorSpec};
+use crate::tensor_file::Layout;
 use crate::train_error::TrainError;
 use crate::update::{self, Agreement};
 
@@ -28,61 +27,99 @@ pub enum SumError {
     Train(#[from] TrainError),
 }
 
-/// Returns a slice of the update. `slices` has the slice of each input, or why it is missing.
+/// What a sum must know about a gradient, beside its slice.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Summand {
+    pub shard: u32,
+    pub weight: f64,
+    /// Of the whole gradient. Only clipping uses it.
+    pub norm: f64,
+    /// The CRC-32C that the slice must have. `None` if it comes from a file of this machine.
+    pub checksum: Option<u32>,
+}
+
+/// Combines one slice of all gradients. It takes them one by one, in the order of their shards.
+#[derive(Debug)]
+pub struct SliceSum {
+    /// The pieces of the slice.
+    layout: Arc<Layout>,
+    combiner: Combiner,
+    clip_norm: Option<f64>,
+    agreements: Vec<Agreement>,
+}
+
+impl SliceSum {
+    /// Fails unless the model has this slice, and `shards` increase strictly.
+    pub fn new(
+        slicing: &Slicing,
+        index: usize,
+        shards: &[u32],
+        combine: Combine,
+    ) -> Result<Self, SumError> {
+        if index >= slicing.count() {
+            return Err(SumError::Request);
+        }
+        let layout = slicing.window(index).layout;
+        let combiner =
+            Combiner::with_range(0..layout.elements(), &layout, shards, combine.strategy);
+        Ok(Self {
+            combiner: combiner.map_err(TrainError::from)?,
+            clip_norm: combine.clip_norm,
+            agreements: Agreement::for_model(&layout),
+            layout,
+        })
+    }
+
+    /// Checks the slice of the next shard, and adds it.
+    pub fn add(&mut self, summand: Summand, slice: &Slice) -> Result<(), SumError> {
+        let refused = |cause| SumError::Input { shard: summand.shard, cause };
+        let contribution = check(&self.layout, slice).map_err(refused)?;
+        let is_damaged = summand.checksum.is_some_and(|expected| checksum(slice) != expected);
+        if is_damaged && !raftgrid_base::mutant::on("slice_not_verified") {
+            return Err(refused(SliceError::Checksum));
+        }
+        for (agreement, piece) in self.agreements.iter_mut().zip(&slice.pieces) {
+            agreement.add(piece.is_change, piece.encoding == PieceEncoding::PIECE_ZEROS);
+        }
+        let factor = self.clip_norm.and_then(|norm_max| clipping_factor(summand.norm, norm_max));
+        let added = self.combiner.add(summand.shard, &contribution.scaled(factor), summand.weight);
+        Ok(added.map_err(TrainError::from)?)
+    }
+
+    /// Returns the slice of the update. With `bits`, it is quantized.
+    pub fn finish(self, bits: Option<Bits>) -> Result<Slice, SumError> {
+        let layout = self.layout;
+        let mut combined = self.combiner.finish().map_err(TrainError::from)?;
+        let quantized = update::round(&layout, &mut combined, bits)?;
+        let described = layout.tensors().iter().zip(self.agreements);
+        let pieces = described.zip(update::pieces(&layout, &combined, &quantized)).map(
+            |((spec, agreement), (values, scales))| {
+                let piece = empty_piece(&agreement.encoding(spec, bits), agreement.is_change);
+                if piece.encoding == PieceEncoding::PIECE_ZEROS {
+                    return piece;
+                }
+                SlicePiece { values: values.to_vec(), scales: scales.to_vec(), ..piece }
+            },
+        );
+        Ok(Slice { pieces: pieces.collect(), ..Slice::default() })
+    }
+}
+
+/// Returns a worker's answer to the leader: the weighted mean of one slice. `slices` has the slice
+/// of each input, or why it is missing.
 pub fn sum_slice(
+    slicing: &Slicing,
     request: &SumSliceRequest,
     slices: &[Result<Slice, SliceError>],
 ) -> Result<Slice, SumError> {
-    let layout = layout_of(request).ok_or(SumError::Request)?;
-    let combine = Combine::from_proto(request.get_combine()).map_err(TrainError::from)?;
-    let bits = update_bits(request.update_bits).map_err(TrainError::from)?;
     let shards: Vec<u32> = request.inputs.iter().map(|input| input.shard).collect();
-    let combiner = Combiner::with_range(0..layout.elements(), &layout, &shards, combine.strategy);
-    let mut combiner = combiner.map_err(TrainError::from)?;
-    let mut agreements = Agreement::for_model(&layout);
+    let mut sum = SliceSum::new(slicing, request.index as usize, &shards, Combine::default())?;
     for (input, slice) in request.inputs.iter().zip(slices) {
-        let refused = |cause| SumError::Input { shard: input.shard, cause };
-        let slice = slice.as_ref().map_err(|cause| refused(cause.clone()))?;
-        let contribution = check(&layout, slice).map_err(refused)?;
-        if checksum(slice) != input.checksum && !raftgrid_base::mutant::on("slice_not_verified") {
-            return Err(refused(SliceError::Checksum));
-        }
-        for (agreement, piece) in agreements.iter_mut().zip(&slice.pieces) {
-            agreement.add(piece.is_change, piece.encoding == PieceEncoding::PIECE_ZEROS);
-        }
-        let factor = combine.clip_norm.and_then(|norm_max| clipping_factor(input.norm, norm_max));
-        combiner
-            .add(input.shard, &contribution.scaled(factor), input.weight)
-            .map_err(TrainError::from)?;
+        let shard = input.shard;
+        let slice =
+            slice.as_ref().map_err(|cause| SumError::Input { shard, cause: cause.clone() })?;
+        let checksum = Some(input.checksum);
+        sum.add(Summand { shard, weight: input.weight, checksum, ..Summand::default() }, slice)?;
     }
-    let mut combined = combiner.finish().map_err(TrainError::from)?;
-    let quantized = update::round(&layout, &mut combined, bits)?;
-    let described = layout.tensors().iter().zip(agreements);
-    let pieces = described.zip(update::pieces(&layout, &combined, &quantized)).map(
-        |((spec, agreement), data)| {
-            let piece = empty_piece(&agreement.encoding(spec, bits), agreement.is_change);
-            let (values, scales) = if piece.encoding == PieceEncoding::PIECE_ZEROS {
-                Default::default()
-            } else {
-                data
-            };
-            SlicePiece { values: values.to_vec(), scales: scales.to_vec(), ..piece }
-        },
-    );
-    Ok(Slice { pieces: pieces.collect(), ..Slice::default() })
-}
-
-/// Returns the pieces as tensors, or `None` if they are too large for a slice.
-fn layout_of(request: &SumSliceRequest) -> Option<Arc<Layout>> {
-    let elements: u64 = request.elements.iter().copied().map(u64::from).sum();
-    let spec = |(number, elements): (usize, &u32)| TensorSpec {
-        name: format!("{number} of slice {}", request.index),
-        dtype: if number < request.f64_pieces as usize { Dtype::F64 } else { Dtype::F32 },
-        shape: vec![*elements as usize],
-    };
-    let fits = elements <= (SLICE_ELEMENTS_MAX + SCALE_BLOCK_ELEMENTS) as u64
-        && !request.elements.contains(&0);
-    fits.then(|| {
-        Arc::new(Layout::from_parts(request.elements.iter().enumerate().map(spec).collect()))
-    })
+    sum.finish(update_bits(request.update_bits).map_err(TrainError::from)?)
 }

@@ -1,11 +1,12 @@
 //! Updates that are quantized to `update_bits`.
 
-use raftgrid_aggregation::{Inputs, Outputs, RoundRule, WindowSizes, aggregate, sum_streamed};
+use raftgrid_aggregation::{RoundRule, aggregate};
 use raftgrid_base::SplitMix64;
 use raftgrid_proto::v1::{Combine, Optimizer};
 use sha2::{Digest, Sha256};
 
 use crate::common::{bits as float, file, golden_file, hex, sgd};
+use crate::slices::sum_round;
 
 /// Returns the same file as `tensors` in `ml-code/tests/aggregation/test_rounding.py`.
 fn tensors(seed: u64, size: f32) -> Vec<u8> {
@@ -79,13 +80,8 @@ fn the_file_of_an_update_has_its_bits_and_a_scale_for_each_block() {
         let rule =
             RoundRule::from_proto(&rounded(bits, sgd(1.0, 0.0, false, 0.0)), &Combine::new(), 0)
                 .expect("valid");
-        let open = &mut |_| Ok(std::rc::Rc::new(gradient.as_slice()) as _);
-        let inputs =
-            Inputs { model: &model.as_slice(), state: None, contributions: &[(0, 1.0)], open };
-        let sizes = WindowSizes { sum_bytes: 1 << 12, sorted_bytes: 0 };
-        let mut update = Vec::new();
-        let outputs = Outputs { model: &mut Vec::new(), state: &mut Vec::new() };
-        sum_streamed(inputs, rule, sizes, outputs, Some(&mut update)).expect("finite");
+        let gradients = [(0, 1.0, gradient.as_slice())];
+        let update = sum_round((&model.as_slice(), None), &gradients, rule).expect("finite").update;
         assert!(
             (data_bytes..data_bytes + 1_000).contains(&update.len()),
             "{} bytes for {bits} bits",

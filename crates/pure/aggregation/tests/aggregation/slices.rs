@@ -1,22 +1,19 @@
-//! A round that is summed in slices has the bytes of the sum in memory, and a bad slice names its
-//! shard.
+//! Sums rounds in slices for the other tests, and checks that a bad slice names its shard.
 
 use std::sync::Arc;
 
-use proptest::prelude::*;
 use raftgrid_aggregation::slices::{
-    Check, SliceError, SlicedGradient, Slicing, SumError, UpdateFile, apply_slices, checksum,
-    sum_slice,
+    Check, SliceError, SliceSum, SlicedGradient, Slicing, SumError, Summand, UpdateFile,
+    apply_slices, checksum, sum_slice,
 };
 use raftgrid_aggregation::{
-    Dtype, Layout, Outputs, RoundRule, Source, SourceError, ValidationLimits, apply_update,
+    Dtype, Layout, Outputs, RoundRule, Source, SourceError, TrainError, ValidationLimits,
+    model_layout,
 };
-use raftgrid_proto::v1::{
-    Combine, PieceEncoding, Slice, SliceInput, SliceManifest, SumSliceRequest,
-};
+use raftgrid_proto::v1::{PieceEncoding, Slice, SliceInput, SliceManifest, SumSliceRequest};
 
 use crate::common::spec;
-use crate::streams::{Random, contribution, in_memory, layout, optimizer, tensor_file};
+use crate::streams::{Random, tensor_file};
 
 /// The gradients of a round, as (shard, weight, file).
 struct Round {
@@ -36,15 +33,13 @@ impl Round {
     }
 
     fn request(&self, index: usize) -> (SumSliceRequest, Vec<Result<Slice, SliceError>>) {
-        let mut request = self.slicing.sum_request(index);
+        let mut request = SumSliceRequest { index: index as u32, ..SumSliceRequest::default() };
         let mut slices = Vec::new();
         for ((shard, weight, file), gradient) in self.files.iter().zip(&self.gradients) {
-            let norm = gradient.manifest().norm;
             let checksum = gradient.manifest().checksums[index];
             request.inputs.push(SliceInput {
                 shard: *shard,
                 weight: *weight,
-                norm,
                 checksum,
                 ..SliceInput::default()
             });
@@ -54,66 +49,46 @@ impl Round {
     }
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(192))]
+/// The files that a round makes.
+#[derive(Debug, Default)]
+pub(crate) struct Results {
+    pub model: Vec<u8>,
+    pub state: Vec<u8>,
+    pub update: Vec<u8>,
+}
 
-    #[test]
-    fn slices_give_the_bytes_of_the_sum_in_memory(
-        seed in any::<u64>(),
-        algorithm in prop::sample::select(&["sgd", "adamw", "fedavg", "diloco"][..]),
-        strategy in prop::sample::select(&["mean", "median"][..]),
-        clip_norm in prop::sample::select(&[0.0, 3.0][..]),
-        update_bits in prop::sample::select(&[0, 4, 8][..]),
-        shards in 1_u32..6,
-    ) {
-        let random = &mut Random(seed);
-        let layout = layout(random);
-        let mut optimizer = optimizer(algorithm, random);
-        optimizer.update_bits = update_bits;
-        let combine = Combine { strategy: strategy.to_owned(), clip_norm, ..Combine::default() };
-        let rule = RoundRule::from_proto(&optimizer, &combine, 0).expect("valid");
-        let mut model = tensor_file(&layout, random);
-        let mut state = None::<Vec<u8>>;
-        for _ in 0..2 {
-            let files = (0..shards).map(|shard| {
-                (2 * shard, 1.0 + random.below(9) as f64, contribution(&layout, random))
-            });
-            let round = Round::new(&layout, files.collect());
-            let expected =
-                in_memory(&model, state.as_deref(), &round.files, rule).expect("it is finite");
-            let next = &mut |index, check: Check<'_>| {
-                let (mut request, slices) = round.request(index);
-                request.combine = Some(combine.clone()).into();
-                request.update_bits = update_bits;
-                let slice = sum_slice(&request, &slices).map_err(SourceError::new)?;
-                check(&slice).map(|()| slice).map_err(SourceError::new)
-            };
-            let manifests: Vec<SliceManifest> =
-                round.gradients.iter().map(|it| it.manifest().clone()).collect();
-            let mut sliced = (Vec::new(), Vec::new());
-            let mut derived = (Vec::new(), Vec::new());
-            let mut update = Vec::new();
-            let before = (model.as_slice(), state.as_deref());
-            let before = (&before.0 as &dyn Source, before.1.as_ref().map(|it| it as &dyn Source));
-            let outputs = Outputs { model: &mut sliced.0, state: &mut sliced.1 };
-            let file = UpdateFile { manifests: &manifests, sink: &mut update };
-            apply_slices(
-                before,
-                &rule,
-                &round.slicing,
-                next,
-                outputs,
-                Some(file),
-            )
-            .expect("it is finite");
-            let outputs = Outputs { model: &mut derived.0, state: &mut derived.1 };
-            apply_update(before.0, before.1, &update.as_slice(), &rule.optimizer, outputs)
-                .expect("it is an update");
-            prop_assert!(sliced == (expected.model, expected.state) && sliced == derived);
-            model = sliced.0;
-            state = Some(sliced.1);
-        }
+/// Sums a round as a leader does. `before` has the model and the state, and `files` has the shard,
+/// the weight and the file of each gradient.
+pub(crate) fn sum_round(
+    before: (&dyn Source, Option<&dyn Source>),
+    files: &[(u32, f64, impl Source)],
+    rule: RoundRule,
+) -> Result<Results, TrainError> {
+    let slicing = Arc::new(Slicing::new(model_layout(before.0).map_err(TrainError::Model)?));
+    let mut gradients = Vec::new();
+    for (shard, _, file) in files {
+        let gradient = SlicedGradient::new(slicing.clone(), file, &ValidationLimits::default());
+        gradients
+            .push(gradient.map_err(|cause| TrainError::Contribution { shard: *shard, cause })?);
     }
+    let shards: Vec<u32> = files.iter().map(|(shard, ..)| *shard).collect();
+    let next = &mut |index, check: Check<'_>| {
+        let mut sum = SliceSum::new(&slicing, index, &shards, rule.combine).expect("it exists");
+        for ((shard, weight, file), gradient) in files.iter().zip(&gradients) {
+            let norm = gradient.manifest().norm;
+            let checksum = Some(gradient.manifest().checksums[index]);
+            let summand = Summand { shard: *shard, weight: *weight, norm, checksum };
+            sum.add(summand, &gradient.read(index, file)?).expect("the gradient was checked");
+        }
+        let slice = sum.finish(rule.update_bits).map_err(SourceError::new)?;
+        check(&slice).map(|()| slice).map_err(SourceError::new)
+    };
+    let manifests: Vec<SliceManifest> = gradients.iter().map(|it| it.manifest().clone()).collect();
+    let mut results = Results::default();
+    let outputs = Outputs { model: &mut results.model, state: &mut results.state };
+    let update = UpdateFile { manifests: &manifests, sink: &mut results.update };
+    apply_slices(before, &rule, &slicing, next, outputs, Some(update))?;
+    Ok(results)
 }
 
 #[test]
@@ -144,13 +119,13 @@ fn a_wrong_short_or_non_finite_slice_names_its_shard() {
         if expected != SliceError::Checksum {
             request.inputs[1].checksum = checksum(slice);
         }
-        let found = sum_slice(&request, &slices);
+        let found = sum_slice(&round.slicing, &request, &slices);
         assert!(
             matches!(&found, Err(SumError::Input { shard: 5, cause }) if *cause == expected),
             "{found:?}"
         );
     }
     let (request, slices) = round.request(1);
-    let huge = SumSliceRequest { elements: vec![u32::MAX], ..request };
-    assert!(matches!(sum_slice(&huge, &slices), Err(SumError::Request)));
+    let beyond = SumSliceRequest { index: 3, ..request };
+    assert!(matches!(sum_slice(&round.slicing, &beyond, &slices), Err(SumError::Request)));
 }

@@ -1,19 +1,18 @@
-//! Compares the windowed aggregation of files with the aggregation in memory: both must produce the
+//! Compares the sum of files in slices with the aggregation in memory: both must produce the
 //! same bytes and the same errors.
 
 use std::cell::Cell;
-use std::rc::Rc;
 
 use proptest::prelude::*;
 use raftgrid_aggregation::{
-    Aggregated, AggregationStats, Aggregator, Bits, Contribution, Dtype, Inputs, Layout, Outputs,
-    RoundRule, Source, SourceError, TensorFile, TrainError, ValidationLimits, WindowSizes,
-    apply_update, check_contribution, check_contribution_source, check_model, check_model_source,
-    model_layout, sum_streamed,
+    Aggregated, Aggregator, Bits, Contribution, Dtype, Layout, Outputs, RoundRule, Source,
+    SourceError, TensorFile, TrainError, ValidationLimits, apply_update, check_contribution,
+    check_contribution_source, check_model, check_model_source, model_layout,
 };
 use raftgrid_proto::v1::{Combine as CombineMessage, Optimizer};
 
 use crate::common::spec;
+use crate::slices::{Results, sum_round};
 
 /// A small random number generator. It selects test cases and needs no statistical quality.
 pub(crate) struct Random(pub u64);
@@ -205,39 +204,26 @@ impl Source for Failing<'_> {
     }
 }
 
-/// Aggregates with windows. The disk fails after `reads` reads. Returns model, state and
-/// statistics. Checks that the update gives the same model and state.
+/// Aggregates in slices. The disk fails after `reads` reads. Returns the model and the state.
+/// Checks that the update gives the same model and state.
 fn streamed(
     model: &[u8],
     state: Option<&[u8]>,
     contributions: &[(u32, f64, Vec<u8>)],
     rule: RoundRule,
-    sizes: WindowSizes,
     reads: usize,
-) -> Result<(Vec<u8>, Vec<u8>, AggregationStats), TrainError> {
+) -> Result<(Vec<u8>, Vec<u8>), TrainError> {
     let left = Cell::new(reads);
     let source = |bytes| Failing { bytes, left: &left };
     let before = model;
     let state_before = state;
     let model = source(model);
     let state = state.map(source);
-    let list: Vec<(u32, f64)> =
-        contributions.iter().map(|(shard, weight, _)| (*shard, *weight)).collect();
-    let mut next_model = Vec::new();
-    let mut next_state = Vec::new();
-    let mut update = Vec::new();
-    let stats = sum_streamed(
-        Inputs {
-            model: &model,
-            state: state.as_ref().map(|state| state as &dyn Source),
-            contributions: &list,
-            open: &mut |number| Ok(Rc::new(source(contributions[number].2.as_slice()))),
-        },
-        rule,
-        sizes,
-        Outputs { model: &mut next_model, state: &mut next_state },
-        Some(&mut update),
-    )?;
+    let files: Vec<_> =
+        contributions.iter().map(|(shard, weight, file)| (*shard, *weight, source(file))).collect();
+    let state = state.as_ref().map(|state| state as &dyn Source);
+    let Results { model: next_model, state: next_state, update } =
+        sum_round((&model, state), &files, rule)?;
     let mut again = (Vec::new(), Vec::new());
     let state = state_before.as_ref();
     let outputs = Outputs { model: &mut again.0, state: &mut again.1 };
@@ -249,7 +235,7 @@ fn streamed(
         outputs,
     )?;
     assert!(again.0 == next_model && again.1 == next_state, "the update gives other bytes");
-    Ok((next_model, next_state, stats))
+    Ok((next_model, next_state))
 }
 
 proptest! {
@@ -257,14 +243,13 @@ proptest! {
 
     /// Runs two rounds, so that the second one reads a state.
     #[test]
-    fn windows_of_any_size_give_the_bytes_of_the_sum_in_memory(
+    fn slices_give_the_bytes_of_the_sum_in_memory(
         seed in any::<u64>(),
         algorithm in prop::sample::select(
             &["sgd", "adam", "adamw", "fedavg", "fedavgm", "fedadam", "diloco"][..]
         ),
         strategy in prop::sample::select(&["mean", "trimmed_mean", "median"][..]),
         shards in 1_u32..9,
-        window in prop_oneof![1_usize..64, 64_usize..40_000, Just(1 << 20)],
     ) {
         let random = &mut Random(seed);
         let layout = layout(random);
@@ -274,8 +259,6 @@ proptest! {
             update_bits: [None, None, Some(Bits::Four), Some(Bits::Eight)][random.below(4)],
             ..rule(random, algorithm, strategy)
         };
-        // Windows of one element are slow, so the window grows with the layout.
-        let window = window.max(layout.elements() / 100);
         for _ in 0..2 {
             let contributions: Vec<(u32, f64, Vec<u8>)> = (0..shards)
                 .map(|shard| {
@@ -284,15 +267,11 @@ proptest! {
                 .collect();
             let expected =
                 in_memory(&model, state.as_deref(), &contributions, rule).expect("finite");
-            let sizes =
-                WindowSizes { sum_bytes: window * 8, sorted_bytes: window * 8 * shards as usize };
-            let (next_model, next_state, stats) =
-                streamed(&model, state.as_deref(), &contributions, rule, sizes, usize::MAX)
+            let (next_model, next_state) =
+                streamed(&model, state.as_deref(), &contributions, rule, usize::MAX)
                     .expect("finite");
             prop_assert_eq!(&next_model, &expected.model);
             prop_assert_eq!(&next_state, &expected.state);
-            prop_assert_eq!(stats.weight_sum.to_bits(), expected.weight_sum.to_bits());
-            prop_assert_eq!(stats.gradient_norm.to_bits(), expected.gradient_norm.to_bits());
             model = next_model;
             state = Some(next_state);
         }
@@ -336,20 +315,19 @@ proptest! {
 
     /// A failing disk must not be confused with an invalid file, whichever read fails.
     #[test]
-    fn read_errors_are_not_reported_as_invalid_files(seed in any::<u64>(), reads in 0_usize..60) {
+    fn read_errors_are_not_reported_as_invalid_files(seed in any::<u64>(), reads in 0_usize..400) {
         let random = &mut Random(seed);
         let layout = layout(random);
         let model = tensor_file(&layout, random);
         let contributions: Vec<(u32, f64, Vec<u8>)> =
             (0..3).map(|shard| (shard, 1.0, contribution(&layout, random))).collect();
         let rule = rule(random, "adam", "mean");
-        let sizes = WindowSizes { sum_bytes: 8 * 1024, sorted_bytes: 8 * 1024 };
-        match streamed(&model, None, &contributions, rule, sizes, reads) {
+        match streamed(&model, None, &contributions, rule, reads) {
             Err(error) => {
                 let cause = error.source_error().and_then(|error| error.cause::<std::io::Error>());
                 prop_assert!(cause.is_some(), "{error}");
             }
-            Ok((next_model, _, _)) => prop_assert_eq!(
+            Ok((next_model, _)) => prop_assert_eq!(
                 next_model,
                 in_memory(&model, None, &contributions, rule).expect("finite").model
             ),
@@ -374,7 +352,6 @@ fn a_model_passes_on_only_its_own_entry_of_the_metadata() {
     let own = r#""raftgrid":"{\"frozen\":\"ab\"}""#;
     let rule = rule(&mut Random(1), "fedavg", "mean");
     let contributions = [(0, 1.0, file(""))];
-    let sizes = WindowSizes { sum_bytes: 8, sorted_bytes: 8 };
     for (model, next) in [
         (
             file(&format!(r#""__metadata__":{{"format":"pt",{own}}},"#)),
@@ -384,7 +361,7 @@ fn a_model_passes_on_only_its_own_entry_of_the_metadata() {
     ] {
         assert_eq!(in_memory(&model, None, &contributions, rule).expect("finite").model, next);
         assert_eq!(
-            streamed(&model, None, &contributions, rule, sizes, usize::MAX).expect("finite").0,
+            streamed(&model, None, &contributions, rule, usize::MAX).expect("finite").0,
             next
         );
     }
@@ -403,13 +380,12 @@ fn errors_contain_the_index_in_the_whole_tensor() {
     let random = &mut Random(1);
     let adam = RoundRule::from_proto(&optimizer("adam", random), &CombineMessage::new(), 0)
         .expect("valid");
-    let sizes = WindowSizes { sum_bytes: 7 * 8, sorted_bytes: 8 };
     let fails = |model: &[u8], contribution: Vec<u8>| {
         let contributions = [(4, 1.0, contribution)];
         let expected =
             in_memory(model, None, &contributions, adam).expect_err("not finite").to_string();
         let found =
-            streamed(model, None, &contributions, adam, sizes, usize::MAX).expect_err("not finite");
+            streamed(model, None, &contributions, adam, usize::MAX).expect_err("not finite");
         assert!(found.source_error().is_none());
         assert_eq!(found.to_string(), expected);
         expected

@@ -31,13 +31,6 @@ impl RoundView {
         self.submitted.get(&shard).is_some_and(|submitted| !submitted.digest.is_empty())
     }
 
-    /// Returns the round as it will be when these contributions are accepted.
-    pub(crate) fn with(&self, contributions: Vec<ContributionRow>) -> Self {
-        let mut round = self.clone();
-        contributions.into_iter().for_each(|row| round.accept(row));
-        round
-    }
-
     /// Adds a contribution, which answers the assignment of its sender.
     pub(super) fn accept(&mut self, row: ContributionRow) {
         for (_, held) in

@@ -29,7 +29,7 @@ pub(crate) use kv::txn::transact as read_txn;
 pub use kv::txn_check::{InvalidTxn, check_kv_txn};
 pub use tasks::task_results::report_digest;
 pub use training::hyperparameters::{InvalidTraining, check_training};
-pub use training::offers::may_offer;
+pub use training::offers::{may_hold, may_offer};
 
 /// The newest cluster version that this binary knows. So far there is only one.
 ///

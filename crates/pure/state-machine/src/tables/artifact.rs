@@ -55,9 +55,6 @@ fn shares(row: &ArtifactRow) -> BTreeMap<Vec<u8>, u64> {
             if !row.is_archive {
                 shares.insert(keys::usage_of_principal(&row.principal), row.total_bytes);
             }
-            if !row.inline.is_empty() {
-                shares.insert(keys::USAGE_OF_INLINE.to_vec(), row.total_bytes);
-            }
             shares
         }
     }

@@ -220,7 +220,6 @@ pub fn artifact_usage(rows: &dyn Rows) -> Result<Vec<ArtifactUsage>, RowsError> 
         Table::Usage,
         value,
     ) {
-        Ok(_) if key == keys::USAGE_OF_INLINE => true,
         Ok(row) => {
             let mut usage = ArtifactUsage {
                 bytes: row.bytes,
@@ -249,11 +248,6 @@ pub fn artifact_usage(rows: &dyn Rows) -> Result<Vec<ArtifactUsage>, RowsError> 
 /// What the fragments on a replica take, and its limit.
 pub fn replica_usage(rows: &dyn Rows, node_id: u64) -> Result<UsageRow, RowsError> {
     read::usage(rows, &keys::usage_of_node(node_id))
-}
-
-/// What all inline artifacts take, in bytes.
-pub fn inline_bytes(rows: &dyn Rows) -> Result<u64, RowsError> {
-    Ok(read::usage(rows, keys::USAGE_OF_INLINE)?.bytes)
 }
 
 /// What the artifacts of a principal take, in bytes.

@@ -36,7 +36,7 @@ pub(crate) use archive::{archived_rows, first_archived_row};
 pub(crate) use artifacts::find_model;
 pub use artifacts::{
     ArtifactPage, artifact_info, artifact_row, artifact_rows, artifact_rows_from, artifact_usage,
-    artifact_versions, artifact_with_names, explain_missing_artifact, find_artifact, inline_bytes,
+    artifact_versions, artifact_with_names, explain_missing_artifact, find_artifact,
     list_artifacts, model_version_of, principal_bytes, replica_usage,
 };
 pub use audit::audit;

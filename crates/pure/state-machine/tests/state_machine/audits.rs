@@ -36,9 +36,6 @@ impl Training {
             train.trainers = 1;
             train.rounds = 1_000_000;
             train.keep_bytes = 0;
-            if history == History::WorkersSum {
-                train.aggregators = "workers".into();
-            }
         })[0];
         world.unchecked = true;
         Self { world, name: "first", epoch, history, files: BTreeMap::new() }
@@ -67,7 +64,7 @@ impl Training {
         if self.history == History::WorkersSum {
             commit.mut_holder().address = "10.0.0.1:7".into();
         } else {
-            commit.inline = text.into();
+            commit.artifact_id = self.world.begin(self.name, "gradient", text);
         }
         self.world.run(Kind::commit_gradient(commit));
     }
@@ -76,13 +73,17 @@ impl Training {
         for round in self.world.job(self.name).rounds_committed..rounds {
             (0..2).for_each(|shard| self.send(round, shard, &format!("g{round}.{shard}")));
             let model = format!("m{round} of attempt {}", self.epoch);
+            let model_artifact = self.world.begin(self.name, "model", &model);
+            let optimizer_state_artifact = self.world.begin(self.name, "state", "state");
             self.world.ok(Kind::commit_model(CommitModel {
                 job_id: self.name.into(),
                 version: round + 1,
                 model_digest: sha(&model),
-                model_inline: model.into(),
+                model_artifact,
+                model_receipts: receipts(&model),
                 optimizer_state_digest: sha("state"),
-                optimizer_state_inline: "state".into(),
+                optimizer_state_artifact,
+                optimizer_state_receipts: receipts("state"),
                 inputs_hash: self.world.inputs_hash(self.name, round),
                 ..CommitModel::default()
             }));

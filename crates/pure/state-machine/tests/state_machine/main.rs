@@ -24,7 +24,6 @@ mod groups;
 mod history;
 mod holds;
 mod hyperparameters;
-mod inline_artifacts;
 mod jobs;
 mod kept_rounds;
 mod kv;

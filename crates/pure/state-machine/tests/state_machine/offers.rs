@@ -2,7 +2,7 @@
 
 use crate::common::*;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::views;
+use raftgrid_state_machine::{may_hold, views};
 
 const JOB: &str = "digits";
 
@@ -12,7 +12,6 @@ fn training(change: impl FnOnce(&mut TrainSpec)) -> (World, Vec<u64>) {
     let epochs = world.training(JOB, |train| {
         train.shards = 2;
         train.rounds = 3;
-        train.aggregators = "workers".to_owned();
         change(train);
     });
     (world, epochs)
@@ -101,14 +100,52 @@ fn a_trainer_that_was_too_late_can_get_its_shard_again_after_a_withdrawal() {
 }
 
 #[test]
-fn only_a_job_that_asks_for_it_takes_offers_and_a_private_one_cannot_ask() {
-    let (mut world, epochs) = training(|train| train.aggregators.clear());
-    world.must(offer(0, 0, &epochs), Outcome::PRECONDITION);
-    for (aggregators, private) in [("workers", true), ("anyone", false)] {
-        let mut spec = train_spec("other");
-        spec.mut_train().aggregators = aggregators.to_owned();
-        spec.mut_train().private = private;
-        spec.mut_train().verify = 0.0;
-        assert!(world.must(submit_job(spec), Outcome::INVALID).message.contains("aggregators"));
+fn a_job_that_hides_its_gradients_or_guards_against_its_workers_takes_no_offers() {
+    let changes: [fn(&mut TrainSpec); 4] = [
+        |train| train.private = true,
+        |train| train.norm_limit = 100.0,
+        |train| train.mut_combine().clip_norm = 1.0,
+        |train| train.mut_combine().strategy = "median".to_owned(),
+    ];
+    for change in changes {
+        let (mut world, epochs) = training(|train| {
+            train.verify = 0.0;
+            change(train);
+        });
+        let refusal = world.must(offer(0, 0, &epochs), Outcome::PRECONDITION);
+        assert!(refusal.message.contains("needs a stored gradient"));
     }
+    let mut job = JobRow::default();
+    assert!(may_hold(&job, &TaskRow::default()));
+    job.mut_job().mut_spec().mut_train().sites.push("hospital".to_owned());
+    assert!(!may_hold(&job, &TaskRow::default()));
+}
+
+#[test]
+fn a_worker_that_fails_in_each_sum_costs_a_step_ever_more_rarely() {
+    let (mut world, epochs) = training(|train| train.rounds = 99);
+    let mut repeated = Vec::new();
+    for round in 0..30 {
+        let offer_of = |shard, worker| {
+            let Kind::commit_gradient(mut commit) = offer(shard, worker, &epochs) else {
+                unreachable!()
+            };
+            commit.mut_description().clear_rows();
+            Kind::commit_gradient(CommitGradient { round, ..commit })
+        };
+        let replies = [0, 1].map(|shard| world.run(offer_of(shard, 0)));
+        for (shard, reply) in (0..).zip(replies) {
+            if reply.outcome == Outcome::OFFERED {
+                let Kind::withdraw_gradient(command) = withdraw(shard, reply.position) else {
+                    unreachable!()
+                };
+                world.ok(Kind::withdraw_gradient(WithdrawGradient { round, ..command }));
+                repeated.push(round);
+            }
+            world.must(offer_of(shard, 1), Outcome::OFFERED);
+        }
+        let model = world.next_model(JOB, round);
+        world.ok(Kind::commit_model(model));
+    }
+    assert_eq!(repeated, [0, 0, 4, 4, 20, 20]);
 }

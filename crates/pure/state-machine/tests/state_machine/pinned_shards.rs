@@ -42,7 +42,7 @@ impl Training {
         let epoch = self.epochs[shard as usize];
         let kind = gradient(JOB, round, shard, &trainer(JOB, shard), epoch, 0, &text);
         let Kind::commit_gradient(mut commit) = kind else { unreachable!() };
-        commit.inline = text.into();
+        commit.artifact_id = self.world.begin(JOB, "gradient", &text);
         commit.mut_description().sketch = sketch.to_le_bytes().into();
         self.world.run(Kind::commit_gradient(commit)).outcome
     }

@@ -56,7 +56,6 @@ fn the_state_of_an_offer_does_not_count_because_the_offer_will_be_withdrawn() {
     let epoch = world.training("job", |train| {
         train.trainers = 1;
         train.shards = 1;
-        train.aggregators = "workers".to_owned();
     })[0];
     let offer = |round, replayed_rounds| {
         let kind = gradient("job", round, 0, &trainer("job", 0), epoch, 0, "g");

@@ -136,7 +136,7 @@ async fn watch_job(
 }
 
 /// Whether this replica follows and its disk is almost full. It then applies nothing after the
-/// first large entry, such as an inline gradient.
+/// first large entry.
 fn is_full_follower(core: &Core) -> bool {
     let state = core.ports.cluster.state();
     state.lacks_disk_space && state.leader_id != state.node_id

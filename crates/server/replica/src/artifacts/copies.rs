@@ -71,7 +71,7 @@ impl Artifacts {
             )));
         }
         let receipts = holders.into_iter().map(|node| copy_receipt(node, digest)).collect();
-        Ok(PlacedArtifact { artifact_id, digest, total_bytes, receipts, inline: Vec::new() })
+        Ok(PlacedArtifact { artifact_id, digest, total_bytes, receipts })
     }
 
     /// Sends this replica's copy to `node`, and returns when it is durable there.

@@ -43,7 +43,7 @@ impl Artifacts {
     }
 
     fn cache_derived(&self, file: FinishedFile, artifact_id: u64) -> Result<(), CallError> {
-        Ok(self.files.cache().keep_derived(self.files.on_disk(file.writer)?, artifact_id)?)
+        Ok(self.files.cache().keep_derived(file.writer, artifact_id)?)
     }
 
     pub(crate) fn chain_of(&self, model_artifact: u64) -> Result<Chain, CallError> {

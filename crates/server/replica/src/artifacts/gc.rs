@@ -1,11 +1,6 @@
 //! Garbage collection: deletes the files of artifacts that the rows no longer need. Each replica
 //! collects on a thread of its own, which follows the change feed.
-//!
-//! An artifact with files is DELETING before its row is deleted. An inline artifact has no files,
-//! and its row is deleted at once. Each small round deletes several such rows, so they must neither
-//! wake the collector nor make it look at the disk.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
@@ -38,8 +33,6 @@ pub(crate) struct GcStop(
 pub(crate) struct GcLoop {
     gc: ArtifactGc,
     cursor: Cursor,
-    /// The artifacts that the feed has reported as DELETING, until their rows are deleted.
-    deleting: BTreeSet<u64>,
     woken: Receiver<()>,
 }
 
@@ -68,7 +61,7 @@ impl GcLoop {
                 let _ = wake.try_send(());
             }
         }));
-        Self { cursor: gc.change_feed.cursor(), deleting: BTreeSet::new(), gc, woken }
+        Self { cursor: gc.change_feed.cursor(), gc, woken }
     }
 
     fn run(&mut self, stopped: &Receiver<()>) {
@@ -98,7 +91,6 @@ impl GcLoop {
             Since::Compacted => {
                 let (_, applied) = gc.views.view();
                 self.cursor.seek(applied);
-                self.deleting.clear();
                 gc.sweep();
             }
             Since::Events(events) => {
@@ -106,7 +98,7 @@ impl GcLoop {
                     for change in
                         event.changes.iter().filter(|change| change.table == Table::Artifact)
                     {
-                        gc.handle_change(change, &mut self.deleting);
+                        gc.handle_change(change);
                     }
                 }
             }
@@ -126,24 +118,18 @@ fn may_free_files(change: &Change) -> bool {
 }
 
 impl ArtifactGc {
-    fn handle_change(&self, change: &Change, deleting: &mut BTreeSet<u64>) {
+    fn handle_change(&self, change: &Change) {
         let Some(artifact_id) = change.key.as_slice().try_into().ok().map(u64::from_be_bytes)
         else {
             return;
         };
         let Some(value) = &change.value else {
             // A fragment that was being stored may have arrived after the first deletion.
-            if deleting.remove(&artifact_id) {
-                self.delete(artifact_id);
-            }
-            return;
+            return self.delete(artifact_id);
         };
         let Ok(row) = ArtifactRow::parse_from_bytes(value) else { return };
         match row.state {
-            ArtifactState::ARTIFACT_DELETING => {
-                deleting.insert(artifact_id);
-                self.delete(artifact_id);
-            }
+            ArtifactState::ARTIFACT_DELETING => self.delete(artifact_id),
             ArtifactState::ARTIFACT_COMMITTED => self.delete_older_generations(&row),
             ArtifactState::ARTIFACT_BEGUN => {}
         }
@@ -250,23 +236,6 @@ mod tests {
     }
 
     #[test]
-    fn inline_artifacts_neither_wake_the_collector_nor_make_it_look_at_the_disk() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut gc_loop = collector(&folder);
-        // A real inline artifact has no file. This one shows whether the collector looks for it.
-        store_fragment(&gc_loop.gc.files, 7);
-        for id in 1..=100 {
-            gc_loop
-                .gc
-                .change_feed
-                .publish(id, vec![deleted(id - 1), put(id, ArtifactState::ARTIFACT_COMMITTED, 0)]);
-        }
-        assert!(!gc_loop.is_woken());
-        gc_loop.round();
-        assert_eq!(gc_loop.gc.files.artifacts().unwrap(), [7]);
-    }
-
-    #[test]
     fn a_fragment_that_arrives_during_the_deletion_is_deleted_too() {
         let folder = tempfile::tempdir().unwrap();
         let mut gc_loop = collector(&folder);
@@ -278,6 +247,5 @@ mod tests {
             gc_loop.round();
             assert!(gc_loop.gc.files.artifacts().unwrap().is_empty());
         }
-        assert!(gc_loop.deleting.is_empty());
     }
 }

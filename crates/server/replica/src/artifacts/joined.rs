@@ -4,7 +4,6 @@ use raftgrid_os::digest::Hasher;
 
 use crate::ports::{CallError, Download};
 
-#[derive(Clone)]
 pub(crate) struct Joined<D>(pub Vec<D>);
 
 impl<D: Download> Download for Joined<D> {

@@ -9,7 +9,6 @@ pub(crate) mod derived;
 pub(crate) mod encode;
 pub(crate) mod gc;
 pub(crate) mod incoming;
-pub(crate) mod inline;
 pub(crate) mod joined;
 pub(crate) mod place;
 pub(crate) mod repairing_reader;

@@ -24,7 +24,6 @@ impl Artifacts {
         written: FragmentWriter,
         digest: [u8; 32],
     ) -> Result<PlacedArtifact, CallError> {
-        let written = self.files.on_disk(written)?;
         let total_bytes = written.total_bytes();
         let conf = self.handle.status().conf.clone();
         let failures = placement::failures_survived(conf.voters.len());
@@ -72,13 +71,7 @@ impl Artifacts {
                     if description.kind != SHARD_STATE_KIND {
                         self.files.cache().keep(written, artifact_id)?;
                     }
-                    return Ok(PlacedArtifact {
-                        artifact_id,
-                        digest,
-                        total_bytes,
-                        receipts,
-                        inline: Vec::new(),
-                    });
+                    return Ok(PlacedArtifact { artifact_id, digest, total_bytes, receipts });
                 }
                 EncodeOutcome::Incomplete(refused) => {
                     // The next attempt uses fewer replicas, and plain copies in the end. If the

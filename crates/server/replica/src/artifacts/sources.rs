@@ -6,9 +6,8 @@ use std::sync::Arc;
 
 use raftgrid_aggregation::{Sink, Source, SourceError, ValidationError};
 use raftgrid_base::panics::contain;
-use raftgrid_fragments::{FragmentError, FragmentReader, FragmentStore, FragmentWriter};
+use raftgrid_fragments::{FragmentReader, FragmentStore, FragmentWriter};
 use raftgrid_os::digest::Hasher;
-use raftgrid_proto::limits::INLINE_BYTES_MAX;
 
 use crate::artifacts::joined::Joined;
 use crate::artifacts::repairing_reader::RepairingReader;
@@ -165,8 +164,8 @@ fn not_begun() -> CallError {
 
 impl Sink for OutputFile {
     fn begin(&mut self, total_bytes: u64) -> Result<(), SourceError> {
-        let begun = create_round_file(&self.files, total_bytes)
-            .map_err(|error| SourceError::new(CallError::from(error)))?;
+        let begun =
+            self.files.create().map_err(|error| SourceError::new(CallError::from(error)))?;
         self.begun = Some((begun, total_bytes));
         Ok(())
     }
@@ -194,24 +193,11 @@ impl Sink for HashedSink<'_> {
     }
 }
 
-/// Creates the file of a gradient, model or state. It is in memory if it may become inline.
-pub(crate) fn create_round_file(
-    files: &FragmentStore,
-    total_bytes: u64,
-) -> Result<FragmentWriter, FragmentError> {
-    if total_bytes <= INLINE_BYTES_MAX as u64 {
-        return Ok(files.create_in_memory(total_bytes));
-    }
-    files.create()
-}
-
 #[cfg(test)]
 mod tests {
-    use std::rc::Rc;
 
     use raftgrid_aggregation::{
-        Aggregator, Dtype, Inputs, Layout, Outputs, RoundRule, TensorSpec, WindowSizes,
-        sum_streamed,
+        Dtype, Layout, Outputs, RoundRule, TensorSpec, aggregate, apply_update,
     };
     use raftgrid_fragments::FragmentStore;
     use raftgrid_proto::v1::{Combine, Optimizer};
@@ -226,7 +212,7 @@ mod tests {
             shape: shape.to_vec(),
         };
         let tensors = vec![
-            spec("layer.weight", Dtype::F32, &[300, 401]),
+            spec("layer.weight", Dtype::F32, &[400, 401]),
             spec("layer.bias", Dtype::F32, &[300]),
             spec("scale", Dtype::F64, &[77]),
             spec("nothing", Dtype::F32, &[0]),
@@ -264,7 +250,7 @@ mod tests {
     /// The state of Adam has two slots, which are written side by side. The second round reads the
     /// state that the first one wrote.
     #[test]
-    fn a_sum_over_files_in_small_windows_equals_the_sum_in_memory() {
+    fn a_step_over_files_equals_the_step_in_memory() {
         let folder = tempfile::tempdir().unwrap();
         let store = FragmentStore::open(folder.path()).unwrap();
         let layout = layout();
@@ -274,52 +260,32 @@ mod tests {
         optimizer.set_beta1(0.9);
         optimizer.set_beta2(0.99);
         optimizer.set_epsilon(1e-8);
-        for (strategy, clip_norm) in [("mean", 0.0), ("mean", 2.0), ("median", 0.0)] {
-            let combine =
-                Combine { strategy: strategy.to_owned(), clip_norm, ..Default::default() };
-            let mut model = file(&layout, 1);
-            let mut state = None::<Vec<u8>>;
-            for round in 0..2 {
-                let rule = RoundRule::from_proto(&optimizer, &combine, round).unwrap();
-                let list: Vec<(u32, f64)> =
-                    (0..3).map(|shard| (shard, f64::from(shard) + 0.5)).collect();
-                let files: Vec<Vec<u8>> =
-                    (0..3).map(|shard| file(&layout, 10 * round + shard + 2)).collect();
-                let mut in_memory =
-                    Aggregator::with_rule(&model, state.as_deref(), &[0, 1, 2], rule).unwrap();
-                list.iter().zip(&files).for_each(|((shard, weight), file)| {
-                    in_memory.add(*shard, *weight, file).unwrap()
-                });
-                let expected = in_memory.finish().unwrap();
-                let sources: Vec<Rc<SpooledFile>> =
-                    files.iter().map(|file| Rc::new(spooled(&store, file))).collect();
-                let model_file = spooled(&store, &model);
-                let state_file = state.as_deref().map(|it| spooled(&store, it));
-                let mut next_model = OutputFile::new(store.clone());
-                let mut next_state = OutputFile::new(store.clone());
-                let inputs = Inputs {
-                    model: &model_file,
-                    state: state_file.as_ref().map(|file| file as &dyn Source),
-                    contributions: &list,
-                    open: &mut |number| Ok(sources[number].clone()),
-                };
-                let sizes = WindowSizes { sum_bytes: 1_000 * 8, sorted_bytes: 3_333 * 8 };
-                let outputs = Outputs { model: &mut next_model, state: &mut next_state };
-                sum_streamed(inputs, rule, sizes, outputs, None).unwrap();
-                for (output, bytes) in
-                    [(next_model, &expected.model), (next_state, &expected.state)]
-                {
-                    let FinishedFile { writer, digest } = output.finish().unwrap();
-                    assert_eq!(
-                        digest,
-                        <[u8; 32]>::from(Sha256::digest(bytes)),
-                        "{strategy}, round {round}"
-                    );
-                    assert_eq!(writer.reader().unwrap().read_all().unwrap(), *bytes);
-                }
-                model = expected.model;
-                state = Some(expected.state);
+        let mut model = file(&layout, 1);
+        let mut state = None::<Vec<u8>>;
+        for round in 0..2 {
+            let rule = RoundRule::from_proto(&optimizer, &Combine::default(), round).unwrap();
+            let update = file(&layout, round + 2);
+            let expected =
+                aggregate(&model, state.as_deref(), [(1.0, update.as_slice())], &optimizer)
+                    .unwrap();
+            let state_file = state.as_deref().map(|it| spooled(&store, it));
+            let mut next_model = OutputFile::new(store.clone());
+            let mut next_state = OutputFile::new(store.clone());
+            apply_update(
+                &spooled(&store, &model),
+                state_file.as_ref().map(|file| file as &dyn Source),
+                &spooled(&store, &update),
+                &rule.optimizer,
+                Outputs { model: &mut next_model, state: &mut next_state },
+            )
+            .unwrap();
+            for (output, bytes) in [(next_model, &expected.model), (next_state, &expected.state)] {
+                let FinishedFile { writer, digest } = output.finish().unwrap();
+                assert_eq!(digest, <[u8; 32]>::from(Sha256::digest(bytes)), "round {round}");
+                assert_eq!(writer.reader().unwrap().read_all().unwrap(), *bytes);
             }
+            model = expected.model;
+            state = Some(expected.state);
         }
     }
 

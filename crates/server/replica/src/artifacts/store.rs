@@ -62,13 +62,7 @@ impl BeginOutcome {
     /// The artifact that the caller commits. One that is committed already needs no new receipts.
     pub(crate) fn placed(&self, digest: [u8; 32], total_bytes: u64) -> PlacedArtifact {
         let (Self::New(artifact_id) | Self::Committed(artifact_id)) = *self;
-        PlacedArtifact {
-            artifact_id,
-            digest,
-            total_bytes,
-            receipts: Vec::new(),
-            inline: Vec::new(),
-        }
+        PlacedArtifact { artifact_id, digest, total_bytes, receipts: Vec::new() }
     }
 }
 
@@ -127,9 +121,6 @@ pub(crate) struct PlacedArtifact {
     pub total_bytes: u64,
     /// One for each fragment or copy.
     pub receipts: Vec<Receipt>,
-    /// The bytes of an inline artifact. It has no id and no receipts, and its command makes it
-    /// durable.
-    pub inline: Vec<u8>,
 }
 
 impl Artifacts {
@@ -240,7 +231,6 @@ impl Artifacts {
     pub(crate) fn open(self: &Arc<Self>, row: &ArtifactRow) -> Result<FragmentReader, CallError> {
         self.with_current_row(row, &|row| match coding_of(row)? {
             Some(coding) => self.open_decoded(row, coding),
-            None if !row.inline.is_empty() => self.open_inline(row),
             None if row.has_lineage() => self.open_derived(row),
             None => self.open_copy(row),
         })

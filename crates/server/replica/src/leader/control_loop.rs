@@ -592,7 +592,6 @@ impl ControlLoop {
                 self.questions.explained(ticket, explanation)
             }
             Action::KvLeaseTime { ticket, time } => self.questions.lease_time(ticket, time),
-            Action::Planned { ticket, assignments } => self.questions.planned(ticket, assignments),
             Action::WakeAt(at) => {
                 self.wake_at = Some(self.wake_at.map_or(at, |other| other.min(at)))
             }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded};
 use parking_lot::Mutex;
 use raftgrid_controllers::Input;
-use raftgrid_proto::v1::{AssignShards, ContributionRow, HeartbeatRequest, HeartbeatResponse};
+use raftgrid_proto::v1::{HeartbeatRequest, HeartbeatResponse};
 use raftgrid_state_machine::watched::changes_only_keys;
 
 use crate::leader::questions::Question;
@@ -15,7 +15,6 @@ use crate::limits::{HEARTBEAT_BATCH_MS, KEY_CHANGES_DELAY_MS, LEADER_INBOX_MAX};
 use crate::log::change_feed::Subscriber;
 use crate::ports::{CallError, Callback};
 use crate::timer::Timer;
-use crate::training::small_rounds::Planner;
 
 /// An event for the control loop.
 pub(crate) enum Event {
@@ -170,18 +169,6 @@ impl LeaderInbox {
     /// Stops the control loop.
     pub(crate) fn stop(&self) {
         let _ = self.events.send(Event::Stop);
-    }
-}
-
-impl Planner for LeaderInbox {
-    fn plan_next(
-        &self,
-        job_id: String,
-        round: u64,
-        contributions: Vec<ContributionRow>,
-        done: Callback<Option<AssignShards>>,
-    ) {
-        self.ask(Question::PlanNext { job_id, round, contributions, done });
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::mem::take;
 
 use raftgrid_controllers::{Explanation, Input, KvLeaseTime};
-use raftgrid_proto::v1::{AssignShards, ContributionRow, ExplainTaskResponse};
+use raftgrid_proto::v1::ExplainTaskResponse;
 
 use crate::leader::explain;
 use crate::ports::{CallError, Callback};
@@ -14,13 +14,6 @@ pub(crate) enum Question {
     Explain(String, Callback<Option<ExplainTaskResponse>>),
     /// The time of a lease of the etcd API, after renewing it if `renew`.
     KvLease { lease: i64, renew: bool, done: Callback<Option<KvLeaseTime>> },
-    /// The assignments of the round after `round`, if that has these contributions.
-    PlanNext {
-        job_id: String,
-        round: u64,
-        contributions: Vec<ContributionRow>,
-        done: Callback<Option<AssignShards>>,
-    },
 }
 
 impl Question {
@@ -28,7 +21,6 @@ impl Question {
         match self {
             Self::Explain(_, done) => done(Err(error)),
             Self::KvLease { done, .. } => done(Err(error)),
-            Self::PlanNext { done, .. } => done(Err(error)),
         }
     }
 }
@@ -41,18 +33,12 @@ pub(crate) struct Questions {
 
 impl Questions {
     /// Returns the input that asks the controllers.
-    pub(crate) fn ask(&mut self, ticket: u64, mut question: Question) -> Input {
-        let input = match &mut question {
+    pub(crate) fn ask(&mut self, ticket: u64, question: Question) -> Input {
+        let input = match &question {
             Question::Explain(task_id, _) => Input::Explain { ticket, task_id: task_id.clone() },
             Question::KvLease { lease, renew, .. } => {
                 Input::KvLease { ticket, lease: *lease, renew: *renew }
             }
-            Question::PlanNext { job_id, round, contributions, .. } => Input::PlanNext {
-                ticket,
-                job_id: take(job_id),
-                round: *round,
-                contributions: take(contributions),
-            },
         };
         self.open.insert(ticket, question);
         input
@@ -67,12 +53,6 @@ impl Questions {
     pub(crate) fn lease_time(&mut self, ticket: u64, time: Option<KvLeaseTime>) {
         if let Some(Question::KvLease { done, .. }) = self.open.remove(&ticket) {
             done(Ok(time));
-        }
-    }
-
-    pub(crate) fn planned(&mut self, ticket: u64, assignments: Option<AssignShards>) {
-        if let Some(Question::PlanNext { done, .. }) = self.open.remove(&ticket) {
-            done(Ok(assignments));
         }
     }
 

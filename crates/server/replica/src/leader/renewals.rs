@@ -99,7 +99,6 @@ fn control_loop(handle: &RaftHandle, rows: FixedRows) -> (LeaderInbox, ControlLo
             models,
             Arc::new(crate::test_fixture::NoWorkers),
             SumPools { stored: pool.clone(), updates: pool.clone(), sliced: pool },
-            Timer::new(clock.clone()),
             logger(),
         )),
         clock,

@@ -19,7 +19,7 @@ use crate::log::change_feed::ChangeFeed;
 use crate::log::proposals::Proposals;
 use crate::log::views::Views;
 use crate::ports::{CallError, Callback, Commands, ModelQuery};
-use crate::training::models::{Models, job_of};
+use crate::training::models::job_of;
 use crate::training::steps::next_steps;
 
 pub(crate) struct ShardPolls {
@@ -28,7 +28,6 @@ pub(crate) struct ShardPolls {
     /// For `TrainerReady`.
     pub proposals: Arc<Proposals>,
     pub clock: Arc<dyn Clock>,
-    pub models: Arc<Models>,
 }
 
 impl ShardPolls {
@@ -91,15 +90,7 @@ impl ShardPolls {
         if !task.ready {
             self.report_ready(request);
         }
-        let mut found = shards_for(rows, &task, &job, request)?;
-        if request.wanted_model > job.get_job().model_version {
-            found.response.has_wanted_model =
-                self.models.offered(&job, request.wanted_model).is_some();
-            found.ready |= found.response.has_wanted_model;
-            // The leader offers an update just before it begins its artifact.
-            found.watched.push((Table::ArtifactByJob, keys::number(job.sequence)));
-        }
-        Ok(found)
+        shards_for(rows, &task, &job, request)
     }
 
     fn report_ready(&self, request: &NextShardsRequest) {

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn inline_gradients_and_models_are_new_data() {
+    fn gradients_and_models_are_new_data() {
         let gradient = Command_oneof_kind::commit_gradient(CommitGradient::new());
         for kind in [gradient, Command_oneof_kind::commit_model(CommitModel::new())] {
             let command = Command { kind: Some(kind), ..Command::default() };

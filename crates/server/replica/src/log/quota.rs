@@ -19,13 +19,11 @@ pub struct ArtifactSettings {
     pub principal_bytes_max: u64,
     /// Whether uploads from 128 KiB are erasure-coded. Otherwise whole copies are stored.
     pub coded: bool,
-    /// Whether small gradients, models and states are stored in the log. Otherwise they are files.
-    pub inline: bool,
 }
 
 impl Default for ArtifactSettings {
     fn default() -> Self {
-        Self { bytes_max: 0, principal_bytes_max: 0, coded: true, inline: true }
+        Self { bytes_max: 0, principal_bytes_max: 0, coded: true }
     }
 }
 

@@ -17,7 +17,7 @@ use raftgrid_proto::v1::MetaRow;
 use raftgrid_raft_driver::{
     Committed, ConfState, Index, PeerVersions, Role, Snapshot, StateMachine, Term,
 };
-use raftgrid_state_machine::{CLUSTER_VERSION, Change, Rows, TAILS, Table, apply, views};
+use raftgrid_state_machine::{CLUSTER_VERSION, Change, Rows, Table, apply, views};
 use raftgrid_store::{Checkpointer, Disk, StateTables, TablesReader};
 use slog::{Logger, crit};
 
@@ -61,7 +61,7 @@ pub(crate) struct TableStateMachine<D: Disk> {
 
 impl<D: Disk> TableStateMachine<D> {
     pub(crate) fn new(
-        mut tables: StateTables<D>,
+        tables: StateTables<D>,
         change_feed: ChangeFeed,
         clock: Arc<dyn Clock>,
         snapshots: Pool,
@@ -69,7 +69,6 @@ impl<D: Disk> TableStateMachine<D> {
         versions: PeerVersions,
         logger: Logger,
     ) -> Self {
-        tables.keep_tails(&TAILS);
         let checkpointer = tables.checkpointer();
         Self { tables, checkpointer, snapshots, change_feed, clock, proposals, versions, logger }
     }

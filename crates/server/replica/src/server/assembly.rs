@@ -52,9 +52,7 @@ use crate::server::row_counts::RowCounts;
 use crate::timer::Timer;
 use crate::training::aggregate::{RoundAggregator, SumPools};
 use crate::training::archiver::Archiver;
-use crate::training::large_rounds::LargeRounds;
 use crate::training::models::Models;
-use crate::training::small_rounds::SmallRounds;
 use crate::training::uploads::Uploads;
 
 /// What a replica needs from its surroundings.
@@ -134,7 +132,7 @@ pub(crate) fn assemble<D: Disk, R>(
     let aggregator = parts.aggregator(&artifacts, &models, executor);
     let leader = parts.control_loop(&config, &artifacts, &aggregator, queue, executor);
     let gc = parts.gc(&artifacts);
-    let uploads = parts.uploads(&artifacts, &models, &aggregator, executor);
+    let uploads = parts.uploads(&artifacts, &models, executor);
     let membership = membership(&artifacts, executor);
     let scrubber = Scrubber::new(rereplication(&artifacts), parts.clock.clone());
     let disk_monitor = disk_monitor(&artifacts, config.disk_gauge);
@@ -144,7 +142,7 @@ pub(crate) fn assemble<D: Disk, R>(
         handle: proposals.handle.clone(),
         backoff: TaskBackoffs::new(config.control, parts.views.clone()),
         task_polls: parts.task_polls(&proposals.handle),
-        shard_polls: parts.shard_polls(&proposals, &models),
+        shard_polls: parts.shard_polls(&proposals),
         reads: parts.reads(&config.driver, &proposals.handle),
         proposals,
         views: parts.views,
@@ -322,7 +320,6 @@ impl Parts {
             models.clone(),
             self.workers.clone(),
             aggregate_pools,
-            self.timer.clone(),
             self.logger.clone(),
         ))
     }
@@ -380,13 +377,12 @@ impl Parts {
         ))
     }
 
-    fn shard_polls(&self, proposals: &Arc<Proposals>, models: &Arc<Models>) -> Arc<ShardPolls> {
+    fn shard_polls(&self, proposals: &Arc<Proposals>) -> Arc<ShardPolls> {
         Arc::new(ShardPolls {
             views: self.views.clone(),
             change_feed: self.change_feed.clone(),
             proposals: proposals.clone(),
             clock: self.clock.clone(),
-            models: models.clone(),
         })
     }
 
@@ -394,27 +390,16 @@ impl Parts {
         &self,
         artifacts: &Arc<Artifacts>,
         models: &Arc<Models>,
-        aggregator: &Arc<RoundAggregator>,
         executor: &mut Executor,
     ) -> Uploads {
         let proposals = &artifacts.proposals;
         let upload_pool = executor.blocking_pool("uploads", UPLOAD_THREADS, POOL_WAITING_MAX);
-        let small_rounds = SmallRounds::new(
-            self.views.clone(),
-            proposals.clone(),
-            aggregator.clone(),
-            Box::new(self.leader.clone()),
-            self.timer.clone(),
-            upload_pool.clone(),
-        );
         Uploads {
             timer: self.timer.clone(),
             space_refusals: Arc::default(),
             artifacts: artifacts.clone(),
             models: models.clone(),
             proposals: proposals.clone(),
-            small_rounds: Arc::new(small_rounds),
-            large_rounds: Arc::new(LargeRounds::new(self.views.clone(), aggregator.clone())),
             workers: self.workers.clone(),
             waits: Waits {
                 change_feed: self.change_feed.clone(),

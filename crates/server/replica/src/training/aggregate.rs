@@ -1,27 +1,23 @@
 //! Sums a sealed round and makes the next model.
 //!
-//! The aggregator reads the model, the optimizer state and the gradients in windows, so memory does
-//! not grow with the model. It writes the update, the next model and the next state to files. It
-//! makes the update durable, from which the other two can be derived, and returns the command that
-//! commits them. The result has the same bytes on every replica, so a new leader can repeat the
-//! sum. If workers hold gradients, `sliced_sum` provides the windows of the update.
+//! `sliced_sum` provides the update slice by slice, so memory does not grow with the model. The
+//! aggregator writes the update, the next model and the next state to files. It makes the update
+//! durable, from which the other two can be derived, and returns the command that commits them. The
+//! result has the same bytes on every replica, so a new leader can repeat the sum.
 
-use std::collections::BTreeSet;
-use std::rc::Rc;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use protobuf::Message;
-use raftgrid_aggregation::slices::{Check, SliceClient, Slicing, UpdateFile, apply_slices};
-use raftgrid_aggregation::{
-    Inputs, Outputs, RoundRule, Sink, Source, SourceError, TrainError, WindowSizes, sum_streamed,
+use raftgrid_aggregation::slices::{
+    Check, RoundBackoff, SliceClient, Slicing, UpdateFile, apply_slices,
 };
+use raftgrid_aggregation::{Outputs, RoundRule, Source, SourceError, TrainError};
 use raftgrid_base::panics::contain;
 use raftgrid_controllers::AggregateError;
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_os::digest::Hasher;
 use raftgrid_os::pool::Pool;
-use raftgrid_proto::aggregators;
 use raftgrid_proto::v1::{
     CommitModel, ContributionRow, JobRow, Lineage, RoundPhase, RoundRow, UpdateSlices,
 };
@@ -30,19 +26,11 @@ use raftgrid_state_machine::{
 };
 use slog::{Logger, warn};
 
-use crate::artifacts::joined::Joined;
-use crate::artifacts::sources::{
-    ArtifactSource, FinishedFile, HashedSink, OutputFile, SpooledFile, call_error,
-};
+use crate::artifacts::sources::{ArtifactSource, FinishedFile, HashedSink, OutputFile, call_error};
 use crate::artifacts::store::{Artifacts, Description};
-use crate::limits::{
-    CHAINED_UPDATES_MAX, OFFERED_MODEL_BYTES_MIN, SORT_WINDOW_BYTES, SUM_WINDOW_BYTES,
-};
-use crate::ports::{CallError, ModelDigests, Recomputed};
-use crate::timer::Timer;
-use crate::training::early_sums::{EarlySums, InputsHash};
-use crate::training::expected_round::ExpectedRound;
-use crate::training::models::{Models, OfferedUpdate};
+use crate::limits::{CHAINED_UPDATES_MAX, SLICED_SUMS_MAX};
+use crate::ports::{CallError, Recomputed};
+use crate::training::models::Models;
 use crate::training::sliced_sum::{SealedRound, SlicedSum};
 use crate::training::update_parts::UpdateParts;
 
@@ -64,7 +52,8 @@ pub(crate) struct RoundAggregator {
     workers: Arc<dyn SliceClient>,
     /// Rounds that are being summed or wait for a thread, as (job, round).
     running: Mutex<BTreeSet<(String, u64)>>,
-    early: EarlySums<RoundOutput>,
+    /// By job sequence: when its workers may be the aggregators again, after they have failed.
+    backoffs: Mutex<BTreeMap<u64, RoundBackoff>>,
     pub pools: SumPools,
     logger: Logger,
 }
@@ -74,50 +63,12 @@ struct RoundOutput {
     model: FinishedFile,
     model_blake3: [u8; 32],
     state: FinishedFile,
-    /// `None` if the model is inline.
-    update: Option<UpdateParts>,
+    update: UpdateParts,
     /// Of the inputs that were summed. The state machine compares it with the ledger.
-    inputs_hash: InputsHash,
+    inputs_hash: [u8; 32],
     /// Where workers find the slices of the update, if they have summed all.
     slices: Option<UpdateSlices>,
     sum_ms: u64,
-}
-
-/// The gradients of a round, at most `SHARDS_MAX`. Each stays open until the sum is done, even if
-/// the cache drops it. Otherwise each window would download and decode it again.
-struct Contributions<'a> {
-    artifacts: &'a Arc<Artifacts>,
-    ledger: &'a [ContributionRow],
-    /// Gradients that are no artifacts yet.
-    files: &'a [SpooledFile],
-    held: Vec<Option<Rc<dyn Source>>>,
-}
-
-impl<'a> Contributions<'a> {
-    fn new(
-        artifacts: &'a Arc<Artifacts>,
-        ledger: &'a [ContributionRow],
-        files: &'a [SpooledFile],
-    ) -> Self {
-        Self { artifacts, ledger, files, held: vec![None; ledger.len()] }
-    }
-
-    fn open(&mut self, number: usize) -> Result<Rc<dyn Source>, SourceError> {
-        if let Some(source) = &self.held[number] {
-            return Ok(source.clone());
-        }
-        let row = &self.ledger[number];
-        let source: Rc<dyn Source> =
-            match self.files.iter().find(|file| row.digest == file.0.digest()) {
-                Some(file) => Rc::new(file.clone()),
-                None => Rc::new(
-                    ArtifactSource::open(self.artifacts, row.artifact_id)
-                        .map_err(SourceError::new)?,
-                ),
-            };
-        self.held[number] = Some(source.clone());
-        Ok(source)
-    }
 }
 
 impl RoundAggregator {
@@ -126,7 +77,6 @@ impl RoundAggregator {
         models: Arc<Models>,
         workers: Arc<dyn SliceClient>,
         pools: SumPools,
-        timer: Timer,
         logger: Logger,
     ) -> Self {
         Self {
@@ -134,7 +84,7 @@ impl RoundAggregator {
             models,
             workers,
             running: Mutex::default(),
-            early: EarlySums::new(timer),
+            backoffs: Mutex::default(),
             pools,
             logger,
         }
@@ -144,13 +94,12 @@ impl RoundAggregator {
     /// with the cause of the failure. Returns false, and never calls `done`, if too many rounds are
     /// waiting. A sum that is running already is not started again.
     pub(crate) fn start(self: &Arc<Self>, job_id: String, round: u64, done: SumCallback) -> bool {
-        let Ok(slot) = self.pool_of(&job_id).slot() else { return false };
+        let Ok(slot) = self.pool_of(&job_id, round).slot() else { return false };
         if !self.running.lock().insert((job_id.clone(), round)) {
             return true;
         }
         let this = self.clone();
-        let job = job_id.clone();
-        let sum = Box::new(move || {
+        slot.run(Box::new(move || {
             let result =
                 panic_as_error(|| this.sum(&job_id, round)).map(Box::new).map_err(aggregate_error);
             this.running.lock().remove(&(job_id.clone(), round));
@@ -164,88 +113,31 @@ impl RoundAggregator {
                 );
             }
             done(result);
-        });
-        let this = self.clone();
-        slot.run(Box::new(move || this.early.after(&job, sum)));
+        }));
         true
     }
 
-    fn pool_of(&self, job_id: &str) -> &Pool {
-        // If the row can't be read, the sum reports that.
-        let job = views::get_job(self.artifacts.views.view().0.as_ref(), job_id).ok().flatten();
-        let has_holders =
-            job.is_some_and(|job| job.get_spec().get_train().aggregators == aggregators::WORKERS);
+    fn pool_of(&self, job_id: &str, round: u64) -> &Pool {
+        // If the rows can't be read, the sum reports that.
+        let ledger = views::contributions(self.artifacts.views.view().0.as_ref(), job_id, round);
+        let has_holders = ledger.iter().flatten().any(ContributionRow::has_holder);
         if has_holders { &self.pools.sliced } else { &self.pools.stored }
-    }
-
-    /// Starts summing a round that isn't sealed yet. `start` then uses the result, if the round has
-    /// the expected inputs.
-    pub(crate) fn start_early(self: &Arc<Self>, expected: ExpectedRound) {
-        let ExpectedRound { job, round, ledger, files } = expected;
-        let Ok(slot) = self.pool_of(&job.get_job().job_id).slot() else { return };
-        let inputs = round_inputs_hash(&RoundInputs::from_rows(&job, &round, &ledger));
-        if !self.early.begin(&job.get_job().job_id, &inputs) {
-            return;
-        }
-        let this = self.clone();
-        slot.run(Box::new(move || {
-            this.drop_decoded_inputs_before(&job, round.round);
-            // After a failure, `start` sums again and reports the cause.
-            let output = panic_as_error(|| this.compute(&job, &round, &ledger, &files)).ok();
-            drop(files);
-            this.early.finish(&job.get_job().job_id, inputs, output);
-        }));
-    }
-
-    /// Sums a small round that isn't sealed yet, and returns the command that commits it. Blocks.
-    pub(crate) fn sum_expected(&self, expected: &ExpectedRound) -> Result<CommitModel, CallError> {
-        let ExpectedRound { job, round, ledger, files } = expected;
-        reach(Point::RoundBeforeSum);
-        panic_as_error(|| {
-            let output = self.compute(job, round, ledger, files)?;
-            reach(Point::RoundSummed);
-            self.commit(job, round, ledger, output)
-        })
     }
 
     fn sum(&self, job_id: &str, round: u64) -> Result<CommitModel, CallError> {
         let (job, sealed, ledger) =
             round_rows(self.artifacts.views.view().0.as_ref(), job_id, round)?;
-        if sealed.phase == RoundPhase::ROUND_SEALED
-            && job.get_job().get_spec().get_train().aggregators == aggregators::WORKERS
-        {
-            UpdateParts::delete_leftovers(&self.artifacts, &job, &sealed)?;
+        if sealed.phase != RoundPhase::ROUND_SEALED {
+            return Err(CallError::Unavailable(format!("round {round} is no longer sealed")));
         }
+        UpdateParts::delete_leftovers(&self.artifacts, &job, &sealed)?;
+        self.drop_decoded_inputs_before(&job, round);
         reach(Point::RoundBeforeSum);
-        let output = match self
-            .early
-            .take(job_id, &round_inputs_hash(&RoundInputs::from_rows(&job, &sealed, &ledger)))
-        {
-            Some(output) => output,
-            None => {
-                self.drop_decoded_inputs_before(&job, round);
-                self.compute(&job, &sealed, &ledger, &[])?
-            }
-        };
+        let mut output = self.compute(&job, &sealed, &ledger)?;
         reach(Point::RoundSummed);
-        // Trainers wait for no step with the last model.
-        let is_offered = sealed.phase == RoundPhase::ROUND_SEALED
-            && output.model.writer.total_bytes() >= OFFERED_MODEL_BYTES_MIN
-            && round + 1 < RoundPolicy::from_job(&job).rounds;
-        let offered =
-            output.update.as_ref().filter(|_| is_offered).map(UpdateParts::spooled).transpose()?;
-        let model = ModelDigests {
-            sha256: output.model.digest.to_vec(),
-            blake3: output.model_blake3.to_vec(),
-        };
-        if let Some(slices) = &output.slices {
-            let bytes =
-                slices.write_to_bytes().map_err(|error| CallError::Internal(error.to_string()))?;
-            let file = Joined(vec![self.file_of(&bytes)?.spooled()?]);
-            self.models.keep_slices(&job, round + 1, OfferedUpdate { file, model: model.clone() });
+        if let Some(slices) = output.slices.take() {
+            self.models.keep_slices(&job, slices);
         }
-        let _offer =
-            offered.map(|file| self.models.offer(&job, round + 1, OfferedUpdate { file, model }));
         self.commit(&job, &sealed, &ledger, output)
     }
 
@@ -292,7 +184,7 @@ impl RoundAggregator {
             |next| next.input_optimizer_state_digest,
         );
         let (model, state, contributions) = if ledger.iter().all(|row| row.artifact_id != 0) {
-            let output = self.compute(&job, &row, &ledger, &[])?;
+            let output = self.compute(&job, &row, &ledger)?;
             (output.model, output.state, ledger.len())
         } else {
             let model = row.model_artifact;
@@ -319,112 +211,94 @@ impl RoundAggregator {
         })
     }
 
-    /// `files` has the gradients of `ledger` that are no artifacts yet.
+    /// Sums the gradients, and applies the optimizer. Blocks.
     fn compute(
         &self,
         job: &JobRow,
         sealed: &RoundRow,
         ledger: &[ContributionRow],
-        files: &[SpooledFile],
     ) -> Result<RoundOutput, CallError> {
-        let inputs_hash = round_inputs_hash(&RoundInputs::from_rows(job, sealed, ledger));
         let started_ms = self.artifacts.clock.monotonic_ms();
-        let rule = round_rule(job, sealed.round).map_err(failed)?;
+        let round = SealedRound {
+            job,
+            row: sealed,
+            ledger: &summands(ledger)?,
+            rule: round_rule(job, sealed.round).map_err(failed)?,
+            inputs_hash: round_inputs_hash(&RoundInputs::from_rows(job, sealed, ledger)),
+        };
         let model = ArtifactSource::open(&self.artifacts, sealed.model_artifact)?;
         let state = match sealed.optimizer_state_artifact {
             0 => None,
             artifact_id => Some(ArtifactSource::open(&self.artifacts, artifact_id)?),
         };
-        let weighed: Vec<ContributionRow> =
-            ledger.iter().filter(|row| weight(row) > 0.0).cloned().collect();
-        if weighed.is_empty() {
-            return Err(CallError::Invalid("no shard had data in this round".to_owned()));
-        }
+        let mut update = self.empty_update(round, model.total_bytes())?;
         let mut next_model = self.output_file();
         let mut next_state = self.output_file();
         let mut hashed = HashedSink { sink: &mut next_model, hasher: Hasher::blake3() };
         let outputs = Outputs { model: &mut hashed, state: &mut next_state };
-        let is_sliced = weighed.iter().any(ContributionRow::has_holder);
-        // The parts would expire after an early sum that isn't used, or while a whole model is
-        // stored.
-        let is_stored_early = is_sliced
-            && sealed.phase == RoundPhase::ROUND_SEALED
-            && self.may_derive(job, sealed)?;
-        let pool = is_stored_early.then(|| self.pools.updates.clone());
-        // At worst, the leader fetches all gradients before the last part is stored.
-        let waits_for_bytes =
-            if is_stored_early { (weighed.len() as u64 + 1) * model.total_bytes() } else { 0 };
-        let description = Description { waits_for_bytes, ..describe(job, UPDATE_KIND) };
-        let mut update = (!self.artifacts.is_inline(model.total_bytes(), 1)?)
-            .then(|| UpdateParts::new(self.artifacts.clone(), description, pool));
-        let update_file = update.as_mut().map(|file| file as &mut dyn Sink);
         let before = (&model as &dyn Source, state.as_ref().map(|state| state as &dyn Source));
-        let sliced = if is_sliced {
-            let round = SealedRound { job, row: sealed, ledger: &weighed, inputs_hash };
-            Some(self.sum_in_slices(round, before, rule, outputs, update_file)?)
-        } else {
-            self.sum_stored(&weighed, files, before, rule, outputs, update_file)?;
-            None
-        };
-        let model_blake3 = hashed.hasher.digest();
-        let whole = update.as_ref().map(UpdateParts::spooled).transpose()?;
-        let slices = sliced
-            .zip(whole)
-            .and_then(|(sum, update)| sum.places(update.0.iter().map(Source::total_bytes).sum()));
-        let model = next_model.finish()?;
-        let state = next_state.finish()?;
-        let sum_ms = self.artifacts.clock.monotonic_ms() - started_ms;
-        Ok(RoundOutput { model, model_blake3, state, update, inputs_hash, slices, sum_ms })
+        let slices = self.sum_in_slices(round, before, outputs, &mut update)?;
+        Ok(RoundOutput {
+            model_blake3: hashed.hasher.digest(),
+            model: next_model.finish()?,
+            state: next_state.finish()?,
+            update,
+            inputs_hash: round.inputs_hash,
+            slices,
+            sum_ms: self.artifacts.clock.monotonic_ms() - started_ms,
+        })
     }
 
-    fn sum_stored(
+    /// Returns an update that stores its parts during the sum, if slices arrive over the network.
+    fn empty_update(
         &self,
-        ledger: &[ContributionRow],
-        files: &[SpooledFile],
-        (model, state): (&dyn Source, Option<&dyn Source>),
-        rule: RoundRule,
-        outputs: Outputs<'_>,
-        update_file: Option<&mut dyn Sink>,
-    ) -> Result<(), CallError> {
-        let by_arrival = if raftgrid_base::mutant::on("sum_by_arrival") {
-            by_arrival(ledger)
-        } else {
-            Vec::new()
-        };
-        let summed = if by_arrival.is_empty() { ledger } else { &by_arrival[..] };
-        let list: Vec<(u32, f64)> = summed.iter().map(|row| (row.shard, weight(row))).collect();
-        let mut contributions = Contributions::new(&self.artifacts, summed, files);
-        let sizes = WindowSizes { sum_bytes: SUM_WINDOW_BYTES, sorted_bytes: SORT_WINDOW_BYTES };
-        let inputs = Inputs {
-            model,
-            state,
-            contributions: &list,
-            open: &mut |number| contributions.open(number),
-        };
-        sum_streamed(inputs, rule, sizes, outputs, update_file).map(drop).map_err(failed)
+        round: SealedRound<'_>,
+        model_bytes: u64,
+    ) -> Result<UpdateParts, CallError> {
+        let mut description = describe(round.job, UPDATE_KIND);
+        // The parts would expire while a whole model is stored.
+        let is_stored_early = round.ledger.iter().any(ContributionRow::has_holder)
+            && self.may_derive(round.job, round.row)?;
+        if is_stored_early {
+            // At worst, the leader fetches all gradients before the last part is stored.
+            description.waits_for_bytes = (round.ledger.len() as u64 + 1) * model_bytes;
+        }
+        let pool = is_stored_early.then(|| self.pools.updates.clone());
+        Ok(UpdateParts::new(self.artifacts.clone(), description, pool))
     }
 
-    fn sum_in_slices<'a>(
-        &'a self,
-        round: SealedRound<'a>,
+    /// Returns where workers find the slices of the update, if they have summed all.
+    fn sum_in_slices(
+        &self,
+        round: SealedRound<'_>,
         before: (&dyn Source, Option<&dyn Source>),
-        rule: RoundRule,
         outputs: Outputs<'_>,
-        update_file: Option<&mut dyn Sink>,
-    ) -> Result<SlicedSum<'a>, CallError> {
+        update: &mut UpdateParts,
+    ) -> Result<Option<UpdateSlices>, CallError> {
         let layout = self.models.layout(round.job, round.row.model_artifact)?;
         let slicing = Arc::new(Slicing::new(layout.as_ref().clone()));
         let mut sum =
             SlicedSum::begin(&self.artifacts, self.workers.as_ref(), round, slicing.clone())?;
+        let backoff = self.backoffs.lock().get(&round.job.sequence).copied().unwrap_or_default();
+        let chosen = if backoff.allows(round.row.round) { sum.choose_aggregators() } else { 0 };
         let manifests = sum.manifests();
-        let update_file = update_file.map(|sink| UpdateFile { manifests: &manifests, sink });
+        let update_file = Some(UpdateFile { manifests: &manifests, sink: update });
         let next = &mut |index, check: Check<'_>| sum.next(index, check).map_err(SourceError::new);
-        apply_slices(before, &rule, &slicing, next, outputs, update_file).map_err(failed)?;
-        Ok(sum)
+        apply_slices(before, &round.rule, &slicing, next, outputs, update_file).map_err(failed)?;
+        // No holder was lost, so an aggregator that has failed probably can't reach another one.
+        let have_all_summed = sum.aggregator_count() == chosen;
+        if chosen > 0 {
+            self.record_aggregators(round, have_all_summed);
+        }
+        Ok(sum.places(update.total_bytes()).filter(|_| have_all_summed))
     }
 
-    fn file_of(&self, data: &[u8]) -> Result<FinishedFile, CallError> {
-        FinishedFile::of(self.artifacts.files.clone(), data)
+    fn record_aggregators(&self, round: SealedRound<'_>, is_success: bool) {
+        let mut backoffs = self.backoffs.lock();
+        backoffs.entry(round.job.sequence).or_default().record(round.row.round, is_success);
+        if backoffs.len() > SLICED_SUMS_MAX {
+            backoffs.pop_first();
+        }
     }
 
     fn output_file(&self) -> OutputFile {
@@ -436,7 +310,7 @@ impl RoundAggregator {
         let source = ArtifactSource::open(&self.artifacts, artifact_id)?;
         let mut data = vec![0; usize::try_from(source.total_bytes()).unwrap_or(usize::MAX)];
         source.read_at(0, &mut data).map_err(|error| call_error(&error))?;
-        self.file_of(&data)
+        FinishedFile::of(self.artifacts.files.clone(), &data)
     }
 
     /// Returns whether the next model needs no files. The last one outlives its job and this
@@ -453,17 +327,24 @@ impl RoundAggregator {
         ledger: &[ContributionRow],
         output: RoundOutput,
     ) -> Result<CommitModel, CallError> {
-        let is_derived = output.update.is_some() && self.may_derive(job, sealed)?;
+        let is_derived = self.may_derive(job, sealed)?;
         // An artifact expires if its commit is late, so the one that takes longest to store is
         // first.
-        let (early, late) = if is_derived { (output.update, None) } else { (None, output.update) };
+        let (early, late) =
+            if is_derived { (Some(output.update), None) } else { (None, Some(output.update)) };
         let early = early.map(UpdateParts::store).transpose()?;
-        let place = if is_derived { Artifacts::place_derived } else { Artifacts::place_result };
         // The update is at most as large as the model.
         let later_bytes = output.state.writer.total_bytes() + output.model.writer.total_bytes();
         let waits_for_bytes = if is_derived { 0 } else { later_bytes };
-        let description = |kind| Description { waits_for_bytes, ..describe(job, kind) };
-        let model = place(&self.artifacts, &description("model"), output.model)?;
+        let place = |kind, file: FinishedFile| {
+            let description = Description { waits_for_bytes, ..describe(job, kind) };
+            if is_derived {
+                self.artifacts.place_derived(&description, file)
+            } else {
+                self.artifacts.place(&description, file.writer, file.digest)
+            }
+        };
+        let model = place("model", output.model)?;
         reach(Point::RoundModelPlaced);
         let state = match sealed.optimizer_state_artifact {
             before if before != 0 && raftgrid_base::mutant::on("state_of_before") => {
@@ -471,7 +352,7 @@ impl RoundAggregator {
             }
             _ => output.state,
         };
-        let state = place(&self.artifacts, &description("state"), state)?;
+        let state = place("state", state)?;
         let update = early.or(late.map(UpdateParts::store).transpose()?);
         reach(Point::RoundPlaced);
         let mut commit = CommitModel::new();
@@ -480,16 +361,12 @@ impl RoundAggregator {
         commit.set_principal_bytes_max(self.artifacts.settings.principal_bytes_max);
         commit.set_model_artifact(model.artifact_id);
         commit.set_model_receipts(model.receipts.into());
-        commit.set_model_inline(model.inline);
         commit.set_model_digest(model.digest.to_vec());
         commit.set_optimizer_state_artifact(state.artifact_id);
         commit.set_optimizer_state_receipts(state.receipts.into());
-        commit.set_optimizer_state_inline(state.inline);
         commit.set_optimizer_state_digest(state.digest.to_vec());
-        if let Some(update) = update {
-            commit.set_model_blake3(output.model_blake3.to_vec());
-            commit.set_update_parts(update.into());
-        }
+        commit.set_model_blake3(output.model_blake3.to_vec());
+        commit.set_update_parts(update.unwrap_or_default().into());
         let weighed = ledger.iter().filter(|row| weight(row) > 0.0);
         let metrics: Vec<(f64, &str)> =
             weighed.map(|row| (weight(row), row.get_description().metrics_json.as_str())).collect();
@@ -514,6 +391,15 @@ fn describe(job: &JobRow, kind: &str) -> Description {
 /// A shard without data has weight 0, and isn't part of the mean.
 fn weight(row: &ContributionRow) -> f64 {
     f64::from_bits(row.get_description().weight_bits)
+}
+
+/// Returns the contributions that have a weight. Fails if there are none.
+fn summands(ledger: &[ContributionRow]) -> Result<Vec<ContributionRow>, CallError> {
+    let weighed: Vec<_> = ledger.iter().filter(|row| weight(row) > 0.0).cloned().collect();
+    if weighed.is_empty() {
+        return Err(CallError::Invalid("no shard had data in this round".to_owned()));
+    }
+    Ok(if raftgrid_base::mutant::on("sum_by_arrival") { by_arrival(&weighed) } else { weighed })
 }
 
 fn failed(error: TrainError) -> CallError {
@@ -567,12 +453,10 @@ fn round_rule(job: &JobRow, round: u64) -> Result<RoundRule, TrainError> {
 
 #[cfg(test)]
 mod tests {
-    use raftgrid_fragments::coding::Coding;
     use raftgrid_proto::v1::{Combine, LearningRateSchedule, Optimizer};
     use raftgrid_state_machine::check_training;
 
     use super::*;
-    use crate::test_fixture::TestFixture;
 
     const NUMBERS: [f64; 10] =
         [0.0, 1e-50, 1e-8, 0.3, 0.5, 0.999_999_999_9, 1.0, 2.0, 1e39, f64::NAN];
@@ -639,25 +523,6 @@ mod tests {
             let strategy = self.name(&["", "mean", "trimmed_mean", "median", "mode"]);
             let trim_fraction = self.number(0.0);
             Combine { strategy, trim_fraction, clip_norm: self.number(0.0), ..Combine::default() }
-        }
-    }
-
-    #[test]
-    fn each_of_many_contributions_is_opened_once() {
-        let fixture = TestFixture::new(3);
-        fixture.store(7, Coding::copies(1), vec![5; 16], &[1, 2]);
-        // More would come close to the usual limit of 1,024 open files, which all tests share.
-        let ledger: Vec<ContributionRow> = (0..200)
-            .map(|shard| ContributionRow { shard, artifact_id: 7, ..ContributionRow::default() })
-            .collect();
-        let mut contributions = Contributions::new(&fixture.nodes[&1], &ledger, &[]);
-        let first: Vec<Rc<dyn Source>> =
-            (0..ledger.len()).map(|number| contributions.open(number).unwrap()).collect();
-        for (number, source) in first.iter().enumerate() {
-            assert!(
-                Rc::ptr_eq(source, &contributions.open(number).unwrap()),
-                "{number} was opened again"
-            );
         }
     }
 

@@ -4,7 +4,7 @@
 use raftgrid_aggregation::{Layout, ServerOptimizer};
 use raftgrid_fragments::placement;
 use raftgrid_proto::aggregators;
-use raftgrid_proto::v1::{Optimizer, TrainSpec};
+use raftgrid_proto::v1::{Job, Optimizer};
 use raftgrid_state_machine::limits::RETAIN_ROUNDS_MIN;
 
 use crate::artifacts::store::Artifacts;
@@ -22,7 +22,8 @@ struct DiskNeed {
 }
 
 impl DiskNeed {
-    fn new(train: &TrainSpec, model: &Layout, optimizer: &Optimizer, voters: usize) -> Self {
+    fn new(job: &Job, model: &Layout, optimizer: &Optimizer, voters: usize) -> Self {
+        let train = job.get_spec().get_train();
         let state =
             ServerOptimizer::from_proto(optimizer).ok().and_then(|it| it.state_layout(model).ok());
         let state = state.map_or(0, |state| state.data_bytes() as u64);
@@ -34,11 +35,8 @@ impl DiskNeed {
         };
         // Only the script knows the encoding of its gradients, and the smallest has 4 bits.
         let shards = if train.quorum == 0 { train.shards } else { train.quorum };
-        let gradients = if train.aggregators == aggregators::WORKERS {
-            0
-        } else {
-            u64::from(shards) * model / 8
-        };
+        let gradients =
+            if aggregators::may_be_workers(job) { 0 } else { u64::from(shards) * model / 8 };
         let rounds = train.rounds.min(RETAIN_ROUNDS_MIN + 1);
         let data_fragments = (voters - placement::failures_survived(voters)).max(1) as u64;
         Self {
@@ -56,12 +54,12 @@ fn gigabytes(bytes: u64) -> String {
 /// may.
 pub(super) fn shortage(
     artifacts: &Artifacts,
-    train: &TrainSpec,
+    job: &Job,
     model: &Layout,
     optimizer: &Optimizer,
 ) -> Result<Option<String>, CallError> {
     let voters = artifacts.staying_voters()?;
-    let DiskNeed { stored, working } = DiskNeed::new(train, model, optimizer, voters.len());
+    let DiskNeed { stored, working } = DiskNeed::new(job, model, optimizer, voters.len());
     if stored < DISK_NEED_BYTES_MIN {
         return Ok(None);
     }

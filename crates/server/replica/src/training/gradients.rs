@@ -5,9 +5,8 @@ use std::sync::Arc;
 use raftgrid_aggregation::{check_contribution_source, effective_weight};
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::v1::{
-    Ack, AckOutcome, Command, Command_oneof_kind, CommitGradient, JobRow, Outcome, RejectGradient,
+    Ack, AckOutcome, Command, Command_oneof_kind, CommitGradient, Outcome, RejectGradient,
 };
-use raftgrid_raft_driver::Role;
 use raftgrid_state_machine::{RoundPolicy, Rows, RowsError, Table, may_offer, views};
 
 use crate::artifacts::sources::{FinishedFile, SpooledFile, read_tensors};
@@ -15,10 +14,8 @@ use crate::artifacts::store::{Description, PlacedArtifact};
 use crate::limits::{CATCH_UP_MS, UPLOAD_THREADS};
 use crate::ports::{CallError, Callback, Caller, Commands, GradientMeta, Uploaded};
 use crate::training::acks::{ack_of, needs_bytes, refusal};
-use crate::training::expected_round::Arrival;
 use crate::training::gradient_target::{GradientTarget, guard_limits, is_ahead, stale_lease};
 use crate::training::holder_probe::probe;
-use crate::training::small_rounds::InlineGradient;
 use crate::training::uploads::Uploads;
 
 /// A call of `SendGradients`. Its bytes are on this disk.
@@ -32,11 +29,8 @@ pub(crate) struct Gradient {
 }
 
 /// What is left to do for a gradient.
-#[expect(clippy::large_enum_variant, reason = "it is taken apart at once")]
 enum Next {
     Answer(Ack),
-    /// The leader commits an inline gradient together with the others of its round.
-    SmallRound(JobRow, CommitGradient, Arrival),
     /// A worker keeps the gradient, if this replica can reach it.
     Offer(CommitGradient),
 }
@@ -85,14 +79,6 @@ impl Gradient {
         match next {
             Ok(Next::Answer(ack)) => done(Ok(Uploaded::Ack(ack))),
             Ok(Next::Offer(commit)) => commit_offer(&uploads, caller, commit, done),
-            Ok(Next::SmallRound(job, commit, arrival)) => {
-                let command = caller.command("", Command_oneof_kind::commit_gradient(commit));
-                uploads.small_rounds.commit(
-                    rows.as_ref(),
-                    &job,
-                    InlineGradient { command, arrival, done },
-                );
-            }
             Err(error) => done(Err(error)),
         }
     }
@@ -144,17 +130,6 @@ fn commit(
     }
     let artifacts = &uploads.artifacts;
     let shards = RoundPolicy::from_job(&target.job).shards;
-    let leads = artifacts.handle.status().role == Role::Leader;
-    let arrival = Arrival::new(&command, spooled);
-    if artifacts.is_inline(writer.total_bytes(), shards)? {
-        set_artifact(&mut command, PlacedArtifact::inline(&writer, digest)?);
-        if leads && !raftgrid_base::mutant::on("ack_before_ledger") {
-            reach(Point::GradientPlaced);
-            return Ok(Next::SmallRound(target.job, command, arrival));
-        }
-        return propose(uploads, caller, command).map(Next::Answer);
-    }
-    let _storing = leads.then(|| uploads.large_rounds.add(&target.job, arrival));
     let description = Description {
         kind: "gradient".to_owned(),
         job_id: target.job.get_job().job_id.clone(),
@@ -296,7 +271,6 @@ fn set_artifact(commit: &mut CommitGradient, placed: PlacedArtifact) {
     commit.set_artifact_id(placed.artifact_id);
     commit.set_total_bytes(placed.total_bytes);
     commit.set_receipts(placed.receipts.into());
-    commit.set_inline(placed.inline);
 }
 
 fn is_in_ledger(rows: &dyn Rows, target: &GradientTarget) -> Result<bool, RowsError> {

@@ -124,8 +124,8 @@ fn commit(
         Ok(layout) => layout,
         Err(reason) => return Ok(refusal(AckOutcome::ACK_REJECTED, reason.0)),
     };
-    let train = job.get_job().get_spec().get_train();
-    if let Some(reason) = disk_need::shortage(&uploads.artifacts, train, &layout, &meta.optimizer)?
+    if let Some(reason) =
+        disk_need::shortage(&uploads.artifacts, job.get_job(), &layout, &meta.optimizer)?
     {
         return uploads.fail_job(job, reason);
     }

@@ -5,73 +5,34 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use protobuf::Message;
 use raftgrid_aggregation::{Layout, model_layout};
-use raftgrid_proto::v1::{JobPhase, JobRow, ModelPart, RoundRow, TaskRow};
+use raftgrid_proto::v1::{JobPhase, JobRow, ModelPart, RoundRow, TaskRow, UpdateSlices};
 use raftgrid_state_machine::{Rows, views};
 
-use crate::artifacts::joined::Joined;
 use crate::artifacts::repairing_reader::RepairingReader;
 use crate::artifacts::sources::{ArtifactSource, SpooledFile, read_tensors};
 use crate::artifacts::store::Artifacts;
-use crate::limits::LAYOUTS_KEPT_MAX;
+use crate::limits::{LAYOUTS_KEPT_MAX, SLICED_SUMS_MAX};
 use crate::ports::{CallError, ModelDigests, ModelQuery, OpenedModel};
 
 pub(crate) struct Models {
     artifacts: Arc<Artifacts>,
     /// By job sequence. All models of a job have the same layout.
     layouts: Mutex<BTreeMap<u64, Arc<Layout>>>,
-    /// The updates that this replica has summed and is storing, by job sequence and the version
-    /// that they make.
-    offered: Mutex<BTreeMap<(u64, u64), OfferedUpdate>>,
-    /// By job sequence: the newest version that workers have summed, and its `UpdateSlices`.
-    slices: Mutex<BTreeMap<u64, (u64, OfferedUpdate)>>,
-}
-
-#[derive(Clone)]
-pub(crate) struct OfferedUpdate {
-    pub file: Joined<SpooledFile>,
-    /// Of the model that it makes.
-    pub model: ModelDigests,
-}
-
-/// Workers can download an update before its commit, as long as this exists.
-pub(crate) struct Offer<'a> {
-    models: &'a Models,
-    key: (u64, u64),
-}
-
-impl Drop for Offer<'_> {
-    fn drop(&mut self) {
-        self.models.offered.lock().remove(&self.key);
-    }
+    /// By job sequence: where the slices of the newest update are that workers have summed.
+    slices: Mutex<BTreeMap<u64, UpdateSlices>>,
 }
 
 impl Models {
     pub(crate) fn new(artifacts: Arc<Artifacts>) -> Self {
-        Self {
-            artifacts,
-            layouts: Mutex::default(),
-            offered: Mutex::default(),
-            slices: Mutex::default(),
-        }
+        Self { artifacts, layouts: Mutex::default(), slices: Mutex::default() }
     }
 
-    /// `update` must be the result of a sealed round. Another model gets this version only after a
-    /// withdrawal, and workers notice that by the digest in their step.
-    pub(crate) fn offer(&self, job: &JobRow, version: u64, update: OfferedUpdate) -> Offer<'_> {
-        let key = (job.sequence, version);
-        self.offered.lock().insert(key, update);
-        Offer { models: self, key }
-    }
-
-    pub(crate) fn offered(&self, job: &JobRow, version: u64) -> Option<OfferedUpdate> {
-        self.offered.lock().get(&(job.sequence, version)).cloned()
-    }
-
-    pub(crate) fn keep_slices(&self, job: &JobRow, version: u64, slices: OfferedUpdate) {
+    pub(crate) fn keep_slices(&self, job: &JobRow, slices: UpdateSlices) {
         let mut by_job = self.slices.lock();
-        by_job.insert(job.sequence, (version, slices));
-        while by_job.len() > LAYOUTS_KEPT_MAX {
+        by_job.insert(job.sequence, slices);
+        while by_job.len() > SLICED_SUMS_MAX {
             by_job.pop_first();
         }
     }
@@ -90,21 +51,24 @@ impl Models {
         let is_member = query.may_train
             && query.lease_epoch != 0
             && views::task_row(rows, &query.task_id)?.is_some_and(is_trainer);
-        let model = match self.offered(job, version) {
-            Some(offered) => offered.model,
-            None => result_of(
-                views::round_of(rows, job.sequence, version.saturating_sub(1))?.unwrap_or_default(),
-            ),
+        let round =
+            views::round_of(rows, job.sequence, version.saturating_sub(1))?.unwrap_or_default();
+        let kept = self.slices.lock().get(&job.sequence).cloned();
+        let Some(slices) = kept.filter(|it| is_member && it.inputs_hash == round.inputs_hash)
+        else {
+            let why = format!("this replica knows no slices of update {version}");
+            return Err(CallError::NotFound(why));
         };
-        match self.slices.lock().get(&job.sequence) {
-            Some((kept, slices)) if is_member && *kept == version && model == slices.model => {
-                let update = Some((job.get_job().get_optimizer().clone(), model));
-                Ok(OpenedModel { version, download: Box::new(slices.file.clone()), update })
-            }
-            Some(_) | None => Err(CallError::NotFound(format!(
-                "this replica knows no slices of update {version}"
-            ))),
-        }
+        let bytes =
+            slices.write_to_bytes().map_err(|error| CallError::Internal(error.to_string()))?;
+        let mut file = self.artifacts.files.create_in_memory(bytes.len() as u64);
+        file.write(&bytes)?;
+        file.finish(None, None)?;
+        Ok(OpenedModel {
+            version,
+            download: Box::new(SpooledFile(Arc::new(file.reader()?))),
+            update: Some((job.get_job().get_optimizer().clone(), result_of(round))),
+        })
     }
 
     /// Returns the names, types and shapes of a job's tensors. Fails with `Invalid` if the artifact
@@ -126,7 +90,6 @@ impl Models {
     }
 
     /// Opens a model, its update or its optimizer state for streaming. Blocks.
-    #[expect(clippy::too_many_lines, reason = "the path of a round is about to be replaced")]
     pub(crate) fn open(&self, query: &ModelQuery) -> Result<OpenedModel, CallError> {
         let (rows, position) = self.artifacts.views.view();
         let behind = || {
@@ -148,23 +111,7 @@ impl Models {
         let version = query.version.unwrap_or(newest);
         let optimizer = || job.get_job().get_optimizer().clone();
         let has_lease = query.lease_epoch != 0;
-        if has_lease
-            && query.part == ModelPart::PART_UPDATE
-            && let Some(OfferedUpdate { file, model }) = self.offered(&job, version)
-        {
-            return Ok(OpenedModel {
-                version,
-                download: Box::new(file),
-                update: Some((optimizer(), model)),
-            });
-        }
-        let is_offered =
-            query.part == ModelPart::PART_UPDATE_SLICES && self.offered(&job, version).is_some();
-        if version > newest
-            && has_lease
-            && !is_offered
-            && !raftgrid_base::mutant::on("behind_says_never")
-        {
+        if version > newest && has_lease && !raftgrid_base::mutant::on("behind_says_never") {
             // The trainer got this version from another replica, in a step. This replica will have
             // it soon.
             return Err(behind());

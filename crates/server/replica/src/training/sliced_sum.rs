@@ -1,26 +1,26 @@
-//! The leader's side of a round in which workers hold the gradients (decision 0068).
+//! Sums the gradients of a sealed round, slice by slice (decision 0068).
 //!
-//! The leader asks the holders in turn to sum one slice each, and takes the results in order. If an
-//! aggregator fails, the others get its slices, and in the end the leader sums them. If the leader
-//! can't get a slice from its holder either, it withdraws that gradient.
+//! If workers hold most gradients, the leader asks them in turn to sum one slice each, and takes
+//! the results in order. If an aggregator fails, the others get its slices. Without aggregators,
+//! the leader sums the slices itself. If it can't get a slice from its holder, it withdraws that
+//! gradient.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, bounded, never};
-use raftgrid_aggregation::ValidationLimits;
 use raftgrid_aggregation::slices::{
-    Check, CheckedManifest, SliceCall, SliceClient, SliceError, SlicedGradient, Slicing, SumError,
-    checksum, fetch_request, requests_ahead, sum_slice,
+    Check, CheckedManifest, SliceCall, SliceClient, SliceError, SliceSum, SlicedGradient, Slicing,
+    SumError, Summand, checksum, fetch_request, requests_ahead,
 };
+use raftgrid_aggregation::{RoundRule, ValidationLimits};
 use raftgrid_base::SplitMix64;
 use raftgrid_os::clock::receive;
 use raftgrid_proto::limits::SLICE_MESSAGE_BYTES_MAX;
 use raftgrid_proto::v1::{
     Command_oneof_kind, ContributionRow, JobPhase, JobRow, RoundRow, Slice, SliceInput,
-    SliceManifest, SlicePort, SliceResponse, SumSliceRequest, SummedSlice, UpdateSlices,
-    WithdrawGradient,
+    SliceManifest, SlicePort, SliceResponse, SumSliceRequest, UpdateSlices, WithdrawGradient,
 };
 use raftgrid_raft_driver::Role;
 use raftgrid_state_machine::views;
@@ -30,7 +30,7 @@ use crate::artifacts::sources::{ArtifactSource, call_error, read_tensors};
 use crate::artifacts::store::Artifacts;
 use crate::limits::{
     HOLDER_ATTEMPTS_MAX, HOLDER_PAUSE_MS, HOLDER_SILENCE_MS, SLICE_BYTES_PER_MS_MIN,
-    SLICE_CHECK_EVERY_MS, UNANNOUNCED_TURNS_EVERY,
+    SLICE_CHECK_EVERY_MS,
 };
 use crate::ports::{CallError, Caller};
 use crate::training::gradient_target::guard_limits;
@@ -52,7 +52,25 @@ pub(super) struct SealedRound<'a> {
     pub row: &'a RoundRow,
     /// The contributions that have a weight, sorted by shard.
     pub ledger: &'a [ContributionRow],
+    pub rule: RoundRule,
     pub inputs_hash: [u8; 32],
+}
+
+/// Who holds a gradient.
+enum Gradient {
+    /// The worker that the ledger names.
+    Held(CheckedManifest),
+    /// The replicas. The file stays open until the sum is done, even if the cache drops it.
+    Stored(SlicedGradient, ArtifactSource),
+}
+
+impl Gradient {
+    fn manifest(&self) -> &SliceManifest {
+        match self {
+            Self::Held(manifest) => manifest,
+            Self::Stored(gradient, _) => gradient.manifest(),
+        }
+    }
 }
 
 /// Who sums a slice.
@@ -68,18 +86,14 @@ pub(super) struct SlicedSum<'a> {
     workers: &'a dyn SliceClient,
     round: SealedRound<'a>,
     slicing: Arc<Slicing>,
-    /// One for each gradient.
-    manifests: Vec<CheckedManifest>,
-    /// The gradients that the replicas have stored, by their position in the ledger.
-    stored: BTreeMap<usize, (SlicedGradient, ArtifactSource)>,
+    /// One for each row of the ledger.
+    gradients: Vec<Gradient>,
     /// Positions in the ledger, one for each worker that hasn't failed.
     aggregators: Vec<usize>,
     /// The next slices, each with its second sum if it is compared.
     started: VecDeque<(Summing, Option<Summing>)>,
     /// For each finished slice: its aggregator, and its checksum.
     finished: Vec<(Option<usize>, u32)>,
-    /// For each position in the ledger: how many finished slices its worker knows of.
-    announced: Vec<usize>,
 }
 
 impl<'a> SlicedSum<'a> {
@@ -95,28 +109,25 @@ impl<'a> SlicedSum<'a> {
             workers,
             round,
             slicing,
-            manifests: Vec::new(),
-            stored: BTreeMap::new(),
+            gradients: Vec::new(),
             aggregators: Vec::new(),
             started: VecDeque::new(),
             finished: Vec::new(),
-            announced: vec![0; round.ledger.len()],
         };
         for (at, answer) in
             sum.ask_holders(|at| manifest_request(&round.ledger[at].digest)).into_iter().enumerate()
         {
-            let manifest = match answer {
-                Some(answer) => sum.held_manifest(at, answer)?,
+            let gradient = match answer {
+                Some(answer) => Gradient::Held(sum.held_manifest(at, answer)?),
                 None => sum.open_stored(at)?,
             };
-            sum.manifests.push(manifest);
+            sum.gradients.push(gradient);
         }
-        sum.choose_aggregators();
         Ok(sum)
     }
 
     pub(super) fn manifests(&self) -> Vec<SliceManifest> {
-        self.manifests.iter().map(|checked| SliceManifest::clone(checked)).collect()
+        self.gradients.iter().map(Gradient::manifest).cloned().collect()
     }
 
     fn held_manifest(&self, at: usize, answer: Answer) -> Result<CheckedManifest, CallError> {
@@ -132,24 +143,24 @@ impl<'a> SlicedSum<'a> {
         Ok(checked)
     }
 
-    fn open_stored(&mut self, at: usize) -> Result<CheckedManifest, CallError> {
+    fn open_stored(&self, at: usize) -> Result<Gradient, CallError> {
         let file = ArtifactSource::open(self.artifacts, self.round.ledger[at].artifact_id)?;
         let gradient = read_tensors(|| {
-            SlicedGradient::new(self.slicing.clone(), &file, &ValidationLimits::default())
+            SlicedGradient::open(self.slicing.clone(), &file, &ValidationLimits::default())
         })?;
         let gradient = gradient.map_err(|why| CallError::Invalid(why.0))?;
-        let manifest = gradient.manifest().clone();
-        self.stored.insert(at, (gradient, file));
-        CheckedManifest::new(manifest, &self.slicing, &ValidationLimits::default())
-            .map_err(|cause| CallError::Invalid(cause.to_string()))
+        Ok(Gradient::Stored(gradient, file))
     }
 
+    /// Makes the holders the aggregators, and returns their number.
+    ///
     /// The leader must send each stored gradient to the aggregators, and fetch the update. If that
     /// is no less than the gradients of the workers, it sums all slices itself.
-    fn choose_aggregators(&mut self) {
+    pub(super) fn choose_aggregators(&mut self) -> usize {
         let ledger = self.round.ledger;
-        let stored = self.stored.len();
-        let stored_bytes: u64 = self.stored.keys().map(|at| self.manifests[*at].total_bytes).sum();
+        let at_replicas = || self.gradients.iter().filter(|it| matches!(it, Gradient::Stored(..)));
+        let stored = at_replicas().count();
+        let stored_bytes: u64 = at_replicas().map(|it| it.manifest().total_bytes).sum();
         let fits =
             stored_bytes / (self.slicing.count() as u64) < SLICE_MESSAGE_BYTES_MAX as u64 / 4;
         if fits && ledger.len() - stored > stored + 1 {
@@ -158,12 +169,18 @@ impl<'a> SlicedSum<'a> {
                 holders.map(|(at, row)| (&*row.node_id, at)).collect();
             self.aggregators = by_worker.into_values().collect();
         }
+        self.aggregator_count()
+    }
+
+    /// Returns the number of workers that were chosen, and haven't failed.
+    pub(super) fn aggregator_count(&self) -> usize {
+        self.aggregators.len()
     }
 
     /// Returns a slice of the update. The indices must come in order. Blocks.
     pub(super) fn next(&mut self, index: usize, check: Check<'_>) -> Result<Slice, CallError> {
         let count = self.slicing.count();
-        let gradient_bytes = self.manifests.iter().map(|it| it.total_bytes);
+        let gradient_bytes = self.gradients.iter().map(|it| it.manifest().total_bytes);
         let ahead = match self.aggregators.len() {
             0 => requests_ahead(gradient_bytes.sum(), count, 1),
             workers => requests_ahead(gradient_bytes.max().unwrap_or(0), count, workers),
@@ -241,13 +258,13 @@ impl<'a> SlicedSum<'a> {
         Err(self.withdraw(wrong, &format!("its worker sums slice {index} wrongly")))
     }
 
-    fn start(&mut self, index: usize, except: Option<usize>) -> Result<Summing, CallError> {
+    fn start(&self, index: usize, except: Option<usize>) -> Result<Summing, CallError> {
         let candidates: Vec<usize> =
             self.aggregators.iter().copied().filter(|at| Some(*at) != except).collect();
         let Some(at) = index.checked_rem(candidates.len()).map(|turn| candidates[turn]) else {
             return Ok(Summing::Leader(self.fetch_inputs(index)));
         };
-        let request = SumSliceRequest { summed: self.announce(at).into(), ..self.request(index)? };
+        let request = self.request(index)?;
         Ok(Summing::Worker(
             at,
             call(
@@ -256,19 +273,6 @@ impl<'a> SlicedSum<'a> {
                 SliceCall::Sum(Box::new(request)),
             ),
         ))
-    }
-
-    /// Returns slices that other workers have finished since the last call for this one. It leaves
-    /// some out, so that the worker's link isn't idle while it applies the update.
-    fn announce(&mut self, at: usize) -> Vec<SummedSlice> {
-        let known = std::mem::replace(&mut self.announced[at], self.finished.len());
-        let summed = |(index, (aggregator, _)): (usize, &(Option<usize>, u32))| {
-            let is_left_out =
-                (index / self.aggregators.len() + 1).is_multiple_of(UNANNOUNCED_TURNS_EVERY);
-            let input = aggregator.filter(|other| *other != at && !is_left_out)? as u32;
-            Some(SummedSlice { index: index as u32, input, ..SummedSlice::default() })
-        };
-        self.finished.iter().enumerate().skip(known).filter_map(summed).collect()
     }
 
     /// Returns the slice, and the worker that has summed it. Blocks.
@@ -314,25 +318,29 @@ impl<'a> SlicedSum<'a> {
     }
 
     fn request(&self, index: usize) -> Result<SumSliceRequest, CallError> {
-        let mut request = self.slicing.sum_request(index);
-        for (at, (row, manifest)) in self.round.ledger.iter().zip(&self.manifests).enumerate() {
-            let stored =
-                self.stored.get(&at).map(|(gradient, file)| gradient.read(index, file)).transpose();
-            request.inputs.push(SliceInput {
+        let mut request = SumSliceRequest {
+            inputs_hash: self.round.inputs_hash.to_vec(),
+            index: index as u32,
+            update_bits: self.round.job.get_job().get_optimizer().update_bits,
+            ..SumSliceRequest::default()
+        };
+        for (row, gradient) in self.round.ledger.iter().zip(&self.gradients) {
+            let mut input = SliceInput {
                 shard: row.shard,
                 weight: f64::from_bits(row.get_description().weight_bits),
-                norm: manifest.norm,
-                checksum: manifest.checksums[index],
                 digest: row.digest.clone(),
                 holder: row.holder.clone(),
-                slice: stored.map_err(|error| call_error(&error))?.into(),
                 ..SliceInput::default()
-            });
+            };
+            match gradient {
+                Gradient::Held(manifest) => input.checksum = manifest.checksums[index],
+                Gradient::Stored(stored, file) => {
+                    input.set_slice(stored.read(index, file).map_err(|error| call_error(&error))?);
+                    input.checksum = checksum(input.get_slice());
+                }
+            }
+            request.inputs.push(input);
         }
-        let job = self.round.job.get_job();
-        request.inputs_hash = self.round.inputs_hash.to_vec();
-        request.combine = job.combine.clone();
-        request.update_bits = job.get_optimizer().update_bits;
         Ok(request)
     }
 
@@ -349,27 +357,45 @@ impl<'a> SlicedSum<'a> {
 
     /// Sums a slice on this replica. Blocks.
     fn sum_here(&self, index: usize, answers: Vec<Option<Answer>>) -> Result<Slice, CallError> {
-        let mut request = self.request(index)?;
-        let mut slices = Vec::new();
-        for (at, (input, answer)) in request.inputs.iter_mut().zip(answers).enumerate() {
-            let Some(answer) = answer else {
-                slices.push(Ok(input.take_slice()));
-                continue;
-            };
-            let response =
-                self.wait_for_holder(at, answer, fetch_request(&input.digest, index as u32))?;
-            let slice = response
-                .map_err(|cause| self.withdraw(at, &format!("slice {index}: {cause}")))?
-                .take_slice();
-            slices.push(Ok(slice));
+        let SealedRound { ledger, rule, .. } = self.round;
+        let invalid = |error: SumError| CallError::Invalid(error.to_string());
+        let shards: Vec<u32> = ledger.iter().map(|row| row.shard).collect();
+        let mut sum =
+            SliceSum::new(&self.slicing, index, &shards, rule.combine).map_err(invalid)?;
+        for (at, (row, answer)) in ledger.iter().zip(answers).enumerate() {
+            let (slice, checksum) = self.input(at, index, answer)?;
+            let weight = f64::from_bits(row.get_description().weight_bits);
+            let summand =
+                Summand { shard: row.shard, weight, norm: row.get_description().norm, checksum };
+            sum.add(summand, &slice).map_err(|error| match error {
+                SumError::Input { cause, .. } if row.has_holder() => {
+                    self.withdraw(at, &format!("slice {index}: {cause}"))
+                }
+                other => invalid(other),
+            })?;
         }
-        sum_slice(&request, &slices).map_err(|error| match error {
-            SumError::Input { shard, cause } => {
-                let at = self.round.ledger.partition_point(|row| row.shard < shard);
-                self.withdraw(at, &format!("slice {index}: {cause}"))
+        sum.finish(rule.update_bits).map_err(invalid)
+    }
+
+    /// Returns a slice of one gradient, and the checksum that its holder has announced. Blocks.
+    fn input(
+        &self,
+        at: usize,
+        index: usize,
+        answer: Option<Answer>,
+    ) -> Result<(Slice, Option<u32>), CallError> {
+        match &self.gradients[at] {
+            Gradient::Stored(stored, file) => {
+                Ok((stored.read(index, file).map_err(|error| call_error(&error))?, None))
             }
-            SumError::Request | SumError::Train(_) => CallError::Invalid(error.to_string()),
-        })
+            Gradient::Held(manifest) => {
+                let request = fetch_request(&self.round.ledger[at].digest, index as u32);
+                let mut response = self
+                    .wait_for_holder(at, answer.expect("each holder was asked"), request)?
+                    .map_err(|cause| self.withdraw(at, &format!("slice {index}: {cause}")))?;
+                Ok((response.take_slice(), Some(manifest.checksums[index])))
+            }
+        }
     }
 
     /// Repeats a call that fails, because a withdrawal costs a whole step. Blocks.

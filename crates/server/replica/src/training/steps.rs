@@ -6,7 +6,7 @@ use raftgrid_proto::v1::{
     AssignmentRow, ContributionRow, JobRow, NextShardsResponse, RoundPhase, RoundRow,
     ShardAssignment, ShardStep, TaskRow,
 };
-use raftgrid_state_machine::{Rows, RowsError, views};
+use raftgrid_state_machine::{Rows, RowsError, may_hold, views};
 
 /// Returns the state of the job, and the steps of the trainer with this lease epoch.
 pub(crate) fn next_steps(
@@ -33,9 +33,7 @@ pub(crate) fn next_steps(
         let shard = trainers::number(&task.get_task().task_id);
         response.set_step_after_end(step(rows, row, &round, shard)?);
     }
-    if let Some(step) = response.steps.first() {
-        response.set_model(inline_model(rows, row, step.round)?);
-    }
+    response.set_may_offer(may_hold(row, task));
     Ok(response)
 }
 
@@ -63,12 +61,6 @@ fn steps_of(
         }
     }
     Ok(steps)
-}
-
-/// Returns the file of a model if it is inline, and no bytes otherwise.
-fn inline_model(rows: &dyn Rows, job: &JobRow, version: u64) -> Result<Vec<u8>, RowsError> {
-    let Some(round) = views::round_of(rows, job.sequence, version)? else { return Ok(Vec::new()) };
-    Ok(views::artifact_row(rows, round.model_artifact)?.map(|row| row.inline).unwrap_or_default())
 }
 
 fn open_leases<'row>(

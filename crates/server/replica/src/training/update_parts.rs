@@ -14,8 +14,7 @@ use raftgrid_proto::v1::{ArtifactState, CommitArtifact, JobRow, RoundRow};
 use raftgrid_state_machine::limits::UPDATE_PARTS_MAX;
 use raftgrid_state_machine::{UPDATE_KIND, views};
 
-use crate::artifacts::joined::Joined;
-use crate::artifacts::sources::{FinishedFile, OutputFile, SpooledFile};
+use crate::artifacts::sources::{FinishedFile, OutputFile};
 use crate::artifacts::store::{Artifacts, Description, PlacedArtifact};
 use crate::limits::{SLICE_CHECK_EVERY_MS, UPDATE_PART_BYTES_MIN};
 use crate::ports::CallError;
@@ -23,7 +22,7 @@ use crate::ports::CallError;
 enum Part {
     Writing { file: OutputFile, missing_bytes: u64 },
     Finished(FinishedFile),
-    Storing(SpooledFile, Receiver<Result<PlacedArtifact, CallError>>),
+    Storing(Receiver<Result<PlacedArtifact, CallError>>),
 }
 
 pub(super) struct UpdateParts {
@@ -32,6 +31,7 @@ pub(super) struct UpdateParts {
     description: Arc<Description>,
     /// `None`: the update has one part, which `store` stores.
     pool: Option<Pool>,
+    total_bytes: u64,
     /// Of each part but the last.
     part_bytes: u64,
     parts: Vec<Part>,
@@ -47,6 +47,7 @@ impl UpdateParts {
             artifacts,
             description: Arc::new(description),
             pool,
+            total_bytes: 0,
             part_bytes: 1,
             parts: Vec::new(),
         }
@@ -77,14 +78,8 @@ impl UpdateParts {
         Ok(())
     }
 
-    /// Returns the complete update. It stays readable while it is stored.
-    pub(super) fn spooled(&self) -> Result<Joined<SpooledFile>, CallError> {
-        let files = self.parts.iter().map(|part| match part {
-            Part::Writing { .. } => Err(incomplete()),
-            Part::Finished(file) => file.spooled(),
-            Part::Storing(file, _) => Ok(file.clone()),
-        });
-        files.collect::<Result<_, _>>().map(Joined)
+    pub(super) fn total_bytes(&self) -> u64 {
+        self.total_bytes
     }
 
     /// Returns the parts when all are durable. If one fails or is incomplete, it deletes the
@@ -110,7 +105,7 @@ impl UpdateParts {
                 self.artifacts.place(&self.description, file.writer, file.digest)
             }
             // The job always answers, because transfers end when they make no progress.
-            Part::Storing(_, answer) => loop {
+            Part::Storing(answer) => loop {
                 if let Some(placed) = receive(
                     &*self.artifacts.clock,
                     &answer,
@@ -130,14 +125,13 @@ impl UpdateParts {
         };
         let artifacts = self.artifacts.clone();
         let description = Arc::downgrade(&self.description);
-        let spooled = file.spooled()?;
         let (sender, answer) = bounded(1);
         slot.run(Box::new(move || {
             if let Some(description) = description.upgrade().map(Arc::unwrap_or_clone) {
                 let _ = sender.send(artifacts.place(&description, file.writer, file.digest));
             }
         }));
-        Ok(Part::Storing(spooled, answer))
+        Ok(Part::Storing(answer))
     }
 
     fn empty_file(&self) -> OutputFile {
@@ -152,6 +146,7 @@ fn incomplete() -> CallError {
 impl Sink for UpdateParts {
     fn begin(&mut self, total_bytes: u64) -> Result<(), SourceError> {
         let count = (total_bytes / UPDATE_PART_BYTES_MIN).clamp(2, UPDATE_PARTS_MAX as u64);
+        self.total_bytes = total_bytes;
         self.part_bytes =
             if self.pool.is_some() { total_bytes.div_ceil(count) } else { total_bytes };
         for number in 0..total_bytes.div_ceil(self.part_bytes) {

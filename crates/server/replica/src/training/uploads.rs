@@ -15,7 +15,7 @@ use raftgrid_proto::v1::{
 };
 use raftgrid_state_machine::precondition;
 
-use crate::artifacts::sources::{FinishedFile, create_round_file};
+use crate::artifacts::sources::FinishedFile;
 use crate::artifacts::store::{Artifacts, Description};
 use crate::log::proposals::Proposals;
 use crate::log::waits::Waits;
@@ -26,9 +26,7 @@ use crate::timer::Timer;
 use crate::training::acks::refusal;
 use crate::training::gradients::Gradient;
 use crate::training::initial_model::InitialModel;
-use crate::training::large_rounds::LargeRounds;
 use crate::training::models::Models;
-use crate::training::small_rounds::SmallRounds;
 use crate::training::space_refusals::SpaceRefusals;
 
 #[derive(Clone)]
@@ -37,8 +35,6 @@ pub(crate) struct Uploads {
     /// Models that gradients are checked against.
     pub models: Arc<Models>,
     pub proposals: Arc<Proposals>,
-    pub small_rounds: Arc<SmallRounds>,
-    pub large_rounds: Arc<LargeRounds>,
     pub space_refusals: Arc<SpaceRefusals>,
     pub workers: Arc<dyn SliceClient>,
     pub waits: Waits,
@@ -67,11 +63,7 @@ impl Uploads {
                 total_bytes.unwrap_or(0),
             )?;
         }
-        let files = &self.artifacts.files;
-        let writer = match total_bytes {
-            Some(total) if tensors => create_round_file(files, total)?,
-            _ => files.create()?,
-        };
+        let writer = self.artifacts.files.create()?;
         Ok(Box::new(PendingUpload {
             uploads: self.clone(),
             caller: caller.clone(),

@@ -6,4 +6,3 @@ mod force_new_cluster;
 mod install;
 mod log_oracle;
 mod tables;
-mod tails;

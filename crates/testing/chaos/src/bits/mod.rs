@@ -22,6 +22,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::limits::EXTRA_RUNS_MAX;
 pub use options::{Campaign, Tools};
+pub(crate) use plan::Aggregators;
 use plan::CrashSchedule;
 pub use plan::RUNS_FOR_ALL_POINTS;
 use python::PythonPoint;

@@ -3,7 +3,6 @@
 use std::fmt;
 
 use raftgrid_crashpoint::{Owner, POINTS, Point};
-use raftgrid_proto::aggregators;
 
 use super::python::PythonPoint;
 use crate::random::Rng;
@@ -105,6 +104,13 @@ pub fn reached(point: Point) -> (ReachedWhen, u64) {
     }
 }
 
+/// Who must sum the gradients of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Aggregators {
+    Workers,
+    Replicas,
+}
+
 /// The plan of a run.
 #[derive(Clone, Debug)]
 pub struct CrashSchedule {
@@ -127,11 +133,11 @@ pub struct CrashSchedule {
 
 impl CrashSchedule {
     /// Returns who sums the gradients. Some crash points need the workers for that.
-    pub fn aggregators(&self) -> &'static str {
+    pub fn aggregators(&self) -> Aggregators {
         if self.worker_points.iter().any(needs_slices) {
-            aggregators::WORKERS
+            Aggregators::Workers
         } else {
-            aggregators::REPLICAS
+            Aggregators::Replicas
         }
     }
 }
@@ -306,8 +312,8 @@ mod tests {
         let first = extra_run(1, 9, &missed, &[]);
         assert_eq!(first.replica_points, [Point::GradientPlaced]);
         assert_eq!(first.worker_points, [Point::GradientAcked]);
-        assert_eq!(first.aggregators(), aggregators::REPLICAS);
-        assert_eq!(extra_run(1, 10, &missed[..1], &[]).aggregators(), aggregators::WORKERS);
+        assert_eq!(first.aggregators(), Aggregators::Replicas);
+        assert_eq!(extra_run(1, 10, &missed[..1], &[]).aggregators(), Aggregators::Workers);
     }
 
     #[test]

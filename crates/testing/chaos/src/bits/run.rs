@@ -20,7 +20,7 @@ use raftgrid_state_machine::CLUSTER_VERSION;
 
 use super::account::{self, Account};
 use super::options::{JOB, Tools};
-use super::plan::{CrashSchedule, Kind, ReachedWhen, reached};
+use super::plan::{Aggregators, CrashSchedule, Kind, ReachedWhen, reached};
 use super::processes::{ArmedPoint, ExitCause, Processes, Target};
 use super::python::{self, KillOrders, PythonPoint};
 use crate::cluster::{Cluster, Program};
@@ -414,7 +414,7 @@ fn run_client(
     tools: &Tools,
     cluster: &Cluster,
     job: &Path,
-    workers: (usize, &str),
+    workers: (usize, Aggregators),
     progress: &Mutex<Progress>,
     stop: &AtomicBool,
 ) -> Result<()> {
@@ -460,11 +460,14 @@ pub fn submit(
     tools: &Tools,
     endpoints: &[String],
     job: &Path,
-    (workers, aggregators): (usize, &str),
+    (workers, aggregators): (usize, Aggregators),
 ) -> Result<bool> {
     let mut command = Command::new(&tools.gridctl);
     command.args(["job", "submit"]).arg(job).args(["--set", &format!("train.trainers={workers}")]);
-    command.args(["--set", &format!("train.aggregators=\"{aggregators}\"")]);
+    if aggregators == Aggregators::Replicas {
+        // Only the replicas can enforce a limit. No gradient reaches this one.
+        command.args(["--set", "train.norm_limit=1e18"]);
+    }
     command.args(["--timeout", "5s", "--endpoints", &endpoints.join(",")]).stdin(Stdio::null());
     let output =
         command.output().with_context(|| format!("failed to start {}", tools.gridctl.display()))?;

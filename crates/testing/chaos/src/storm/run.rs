@@ -15,6 +15,7 @@ use raftgrid_state_machine::CLUSTER_VERSION;
 use super::faults::Faults;
 use super::ledger::{Ack, AcksFile, Ledger};
 use super::options::JOB;
+use crate::bits::Aggregators;
 use crate::bits::Tools;
 use crate::bits::processes::{Processes, Target};
 use crate::bits::run::submit;
@@ -86,13 +87,8 @@ fn train(
     wait_for("the newest cluster version", || (0..REPLICAS).all(is_newest).then_some(()))?;
     let endpoints = cluster.running_endpoints();
     let submitted = || {
-        submit(
-            plan.tools,
-            &endpoints,
-            plan.job,
-            (plan.workers, raftgrid_proto::aggregators::REPLICAS),
-        )
-        .map(|done| done.then_some(()))
+        submit(plan.tools, &endpoints, plan.job, (plan.workers, Aggregators::Replicas))
+            .map(|done| done.then_some(()))
     };
     wait_for("the cluster to accept the job", || submitted().transpose())??;
     let client = Client::new(ClientConfig::new(endpoints)).context("failed to make a client")?;

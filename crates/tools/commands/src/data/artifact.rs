@@ -472,11 +472,10 @@ fn info_json(info: &ArtifactInfo) -> Value {
     })
 }
 
-/// Names the replicas that store the artifact. Inline and derived artifacts have no holders.
+/// Names the replicas that store the artifact. A derived one has no holders.
 fn holders(info: &ArtifactInfo) -> String {
     match info.get_holders() {
         [] if info.derived => "derived".to_owned(),
-        [] => "all".to_owned(),
         holders => holders.iter().map(u64::to_string).collect::<Vec<_>>().join(", "),
     }
 }

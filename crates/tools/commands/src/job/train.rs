@@ -7,8 +7,8 @@ use std::time::Instant;
 use raftgrid_base::hex;
 use raftgrid_client::Client;
 use raftgrid_proto::limits::{JOB_NAME_BYTES_MAX, ROUNDS_MAX};
+use raftgrid_proto::platforms;
 use raftgrid_proto::v1::TrainSpec;
-use raftgrid_proto::{aggregators, platforms};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
 use raftgrid_terminal::output::Output;
@@ -65,13 +65,6 @@ pub struct Train {
     /// Use secret random numbers, as differential privacy needs; turns --verify off
     #[structopt(long)]
     pub private: bool,
-    /// Who sums the gradients [default: replicas]
-    #[structopt(
-        long,
-        value_name = "WHO",
-        possible_values = &[aggregators::REPLICAS, aggregators::WORKERS]
-    )]
-    pub aggregators: Option<String>,
     /// Which machines [default: mixed]
     #[structopt(
         long,
@@ -225,7 +218,7 @@ fn job_file(args: &Train) -> Result<JobFile> {
         "rounds": args.rounds.unwrap_or(ROUNDS_MAX),
         "quorum": args.quorum.unwrap_or(0),
         "verify": args.verify,
-        "private": args.private, "aggregators": args.aggregators.clone().unwrap_or_default(),
+        "private": args.private,
         "processes": args.processes.unwrap_or(0),
         "platform": args.platform.clone().unwrap_or_default(),
         "from": args.from.clone().unwrap_or_default(),

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use raftgrid_proto::v1::{JobPhase, JobRow, Phase, TaskRow, TaskStatus};
-use raftgrid_state_machine::{Position, Rows, RowsError, views};
+use raftgrid_proto::v1::{JobPhase, Phase, TaskRow, TaskStatus};
+use raftgrid_state_machine::{Rows, RowsError, views};
 
 use crate::check::ticks;
 
@@ -56,21 +56,10 @@ pub fn tally(rows: &dyn Rows) -> Result<BTreeMap<&'static str, u64>, RowsError> 
             );
             let unstored = ledger.iter().filter(|row| row.get_description().replayed_rounds > 0);
             add("gradient with an older state", unstored.count() as u64);
-            let in_last_entry = gradients_in_last_entry(rows, job, round)?;
-            add("round committed with a gradient", u64::from(in_last_entry > 0));
-            add("round committed with several gradients", u64::from(in_last_entry > 1));
         }
     }
     add("tick fired", ticks::fired(rows)?);
     Ok(counts)
-}
-
-/// Counts the gradients in the log entry that has committed the round.
-fn gradients_in_last_entry(rows: &dyn Rows, job: &JobRow, round: u64) -> Result<usize, RowsError> {
-    let entry = |position: u64| Position::from(position).index();
-    let last = views::round_of(rows, job.sequence, round)?.map(|row| entry(row.committed_position));
-    let ledger = views::contributions(rows, &job.get_job().job_id, round)?;
-    Ok(ledger.iter().filter(|row| Some(entry(row.position)) == last).count())
 }
 
 fn count_task(row: &TaskRow, add: &mut impl FnMut(&'static str, u64)) {

@@ -144,23 +144,8 @@ impl Models {
         id: &ModelId,
         control_plane: &dyn ControlPlane,
     ) -> Result<CachedModel, ControlPlaneError> {
-        self.fill(task, id.version, &|entry| entry.model.digest == id.digest, control_plane)
-    }
-
-    /// Makes a version before its digest is known, so that `get` may find it. Blocks.
-    pub fn prefetch(&self, task: &TaskContext, version: u64, control_plane: &dyn ControlPlane) {
-        // After a failure, `get` fetches the model.
-        let _ = self.fill(task, version, &|_| true, control_plane);
-    }
-
-    /// Computes or downloads a version, unless its slot has an entry that `is_right`.
-    fn fill(
-        &self,
-        task: &TaskContext,
-        version: u64,
-        is_right: &dyn Fn(&Entry) -> bool,
-        control_plane: &dyn ControlPlane,
-    ) -> Result<CachedModel, ControlPlaneError> {
+        let version = id.version;
+        let is_right = |entry: &Entry| entry.model.digest == id.digest;
         let recent =
             (key_of(task), version.saturating_sub(UPDATES_CHAINED_MAX))..(key_of(task), version);
         let recent: Vec<Slot> =
@@ -179,7 +164,7 @@ impl Models {
             Err(error @ (ControlPlaneError::Unavailable(_) | ControlPlaneError::StaleLease(_))) => {
                 return Err(error);
             }
-            // Small models have no updates, and old updates are deleted.
+            // Old updates are deleted.
             Ok(_) | Err(ControlPlaneError::NotFound(_)) => {
                 self.download(task, version, control_plane)?
             }
@@ -207,16 +192,6 @@ impl Models {
         Ok(model)
     }
 
-    /// Returns the version that the task's job will need next, if its processes load models.
-    pub fn next_version(&self, task: &TaskContext) -> Option<u64> {
-        let of_job = (key_of(task), 0)..=(key_of(task), u64::MAX);
-        self.slots
-            .lock()
-            .range(of_job)
-            .next_back()
-            .and_then(|((_, version), _)| version.checked_add(1))
-    }
-
     /// Keeps the first model that a process has made and the job has accepted, so that it needn't
     /// be downloaded. `body` must have this SHA-256. Does nothing if the cache has versions of the
     /// job.
@@ -227,7 +202,8 @@ impl Models {
         digest: &[u8],
         body: &mut dyn Read,
     ) -> std::io::Result<()> {
-        if self.next_version(task).is_some() {
+        let of_job = (key_of(task), 0)..=(key_of(task), u64::MAX);
+        if self.slots.lock().range(of_job).next().is_some() {
             return Ok(());
         }
         let slot = self.slot(&key_of(task), 0);
@@ -247,16 +223,13 @@ impl Models {
     ) -> Result<Entry, ControlPlaneError> {
         let download = |part, version| self.files.download(task, part, version, control_plane);
         (base.model.version..version).try_fold(base, |Entry { model, state }, before| {
-            // Before the state, which is of no use if the job has no updates.
-            let slices = task
-                .holder
-                .as_ref()
-                .and_then(|_| download(ModelPart::PART_UPDATE_SLICES, before + 1).ok());
+            let holder = task.holder.as_ref().filter(|holder| holder.exchanges_slices());
+            let slices =
+                holder.and_then(|_| download(ModelPart::PART_UPDATE_SLICES, before + 1).ok());
             let is_sliced = slices.is_some();
-            let sums = task
-                .holder
-                .as_ref()
-                .map(|holder| CachedSums { holder, others: self.aggregators.as_ref() });
+            let sums =
+                holder.map(|holder| CachedSums { holder, others: self.aggregators.as_ref() });
+            // The update comes before the state, which is of no use without it.
             let update = slices.map_or_else(|| download(ModelPart::PART_UPDATE, before + 1), Ok)?;
             let state = match state {
                 None if before > 0 => Some(download(ModelPart::PART_OPTIMIZER_STATE, before)?.file),

@@ -182,10 +182,8 @@ fn spec_parts(spec: &TaskSpec) -> Value {
 fn train_parts(train: &TrainSpec) -> Value {
     let TrainSpec {
         private,
-        // Without sites, a loop sends its variables.
+        // Without sites, a loop sends its variables, and other workers get the gradients.
         sites,
-        // If the workers sum, other sites get the gradients.
-        aggregators,
         // These are parameters of the training, like the arguments of its script.
         shards: _,
         trainers: _,
@@ -211,7 +209,7 @@ fn train_parts(train: &TrainSpec) -> Value {
         unknown_fields: _,
         cached_size: _,
     } = train;
-    json!([private, sites.is_empty(), aggregators == raftgrid_proto::aggregators::WORKERS])
+    json!([private, sites.is_empty()])
 }
 
 #[cfg(test)]

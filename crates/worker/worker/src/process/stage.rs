@@ -491,9 +491,9 @@ fn context(
         outputs: [task.get_spec().get_outputs(), task.get_spec().get_optional_outputs()].concat(),
         init_task: init || (first && !given),
         gpu_ids: task.gpu_ids.to_vec(),
-        holder: train.filter(|train| train.aggregators == aggregators::WORKERS).map(|train| {
-            Arc::new(Holder::new(crate::random::random_token(), shared.config.dir.clone(), train))
-        }),
+        holder: train
+            .filter(|_| job.is_some_and(aggregators::may_be_workers))
+            .map(|train| Arc::new(Holder::new(crate::random::random_token(), train.shards))),
     };
     TaskContext::from(facts)
 }

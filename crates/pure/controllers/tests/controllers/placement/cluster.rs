@@ -164,10 +164,7 @@ impl Cluster {
                 Action::Explained { explanation, .. } => {
                     self.explained = Some(explanation.map(|explanation| *explanation));
                 }
-                Action::Aggregate { .. }
-                | Action::Checkpoint { .. }
-                | Action::Archive { .. }
-                | Action::Planned { .. } => {
+                Action::Aggregate { .. } | Action::Checkpoint { .. } | Action::Archive { .. } => {
                     unreachable!("there are no train jobs")
                 }
                 Action::KvLeaseTime { .. } => unreachable!("there are no keys"),

@@ -204,7 +204,7 @@ impl Cluster {
             Action::Checkpoint { .. } => unreachable!("no round has an update"),
             Action::Archive { .. } => {}
             Action::WakeAt(at) => assert!(at > self.now, "a step must not wake itself immediately"),
-            Action::Explained { .. } | Action::KvLeaseTime { .. } | Action::Planned { .. } => {
+            Action::Explained { .. } | Action::KvLeaseTime { .. } => {
                 unreachable!("no test asks for an explanation")
             }
         }

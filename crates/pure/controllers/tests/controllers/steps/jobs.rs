@@ -76,7 +76,6 @@ impl Group {
             | Action::AnswerHeartbeat { .. }
             | Action::Explained { .. }
             | Action::KvLeaseTime { .. }
-            | Action::Planned { .. }
             | Action::WakeAt(_) => None,
         };
         actions.into_iter().filter_map(proposal).collect()

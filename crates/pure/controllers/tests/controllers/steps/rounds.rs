@@ -23,7 +23,6 @@ fn requested_aggregations(actions: &[Action]) -> Vec<(String, u64)> {
         | Action::Propose { .. }
         | Action::Explained { .. }
         | Action::KvLeaseTime { .. }
-        | Action::Planned { .. }
         | Action::Checkpoint { .. }
         | Action::Archive { .. }
         | Action::WakeAt(_) => None,

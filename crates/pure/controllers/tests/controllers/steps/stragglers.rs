@@ -279,35 +279,6 @@ fn a_trainer_is_not_behind_if_its_gradient_came_in_the_entry_with_the_model() {
 }
 
 #[test]
-fn the_next_round_is_planned_as_if_the_last_gradients_were_accepted() {
-    let mut world = waiting_for(&job(), RoundPhase::ROUND_OPEN, 2);
-    // The round is late, so a trainer without an answer would have to skip the next one.
-    while world.now < START + 4_000 {
-        run_until_assigned(&mut world, 4_000);
-    }
-    let mut plan = |round: u64| {
-        let contributions = (0..2).map(|n| contribution_row(round, n as u32, n, "")).collect();
-        let actions = world.step(vec![Input::PlanNext {
-            ticket: 7,
-            job_id: "digits".into(),
-            round,
-            contributions,
-        }]);
-        let Action::Planned { ticket: 7, assignments } = &actions[0] else {
-            panic!("no answer in {actions:?}")
-        };
-        let next = assignments.as_ref()?;
-        Some((next.round, next.assignments.iter().map(|it| it.epoch - 1_001).collect::<Vec<_>>()))
-    };
-    assert_eq!(
-        plan(ROUND),
-        Some((ROUND + 1, (0..TRAINERS).collect())),
-        "each trainer keeps its shard"
-    );
-    assert_eq!(plan(ROUND - 1), None);
-}
-
-#[test]
 fn a_new_leader_does_not_wait_again_for_a_straggler() {
     let world = waiting_for(&job(), RoundPhase::ROUND_OPEN, 1);
     assert_eq!(

@@ -317,7 +317,6 @@ pub(crate) fn tags(actions: &[Action]) -> Vec<u64> {
         | Action::AnswerHeartbeat { .. }
         | Action::Explained { .. }
         | Action::KvLeaseTime { .. }
-        | Action::Planned { .. }
         | Action::WakeAt(_) => None,
     };
     actions.iter().filter_map(tag).collect()
@@ -340,7 +339,6 @@ pub(crate) fn answer(actions: &[Action], ticket: u64) -> Option<Option<Heartbeat
         | Action::Archive { .. }
         | Action::Explained { .. }
         | Action::KvLeaseTime { .. }
-        | Action::Planned { .. }
         | Action::WakeAt(_) => None,
     })
 }
@@ -354,8 +352,7 @@ pub(crate) fn wake(actions: &[Action]) -> Option<Millis> {
         | Action::Checkpoint { .. }
         | Action::Archive { .. }
         | Action::Explained { .. }
-        | Action::KvLeaseTime { .. }
-        | Action::Planned { .. } => None,
+        | Action::KvLeaseTime { .. } => None,
     })
 }
 

@@ -105,8 +105,8 @@ fn check_no_lineage_needs(machine: &Machine<'_>, artifact_id: u64) -> Result<(),
     )))
 }
 
-/// The first phase of a deletion. It records its time in `expires_ms`. An inline artifact has no
-/// files, so it needs no second phase. An input of a lineage only loses its names for now.
+/// The first phase of a deletion. It records its time in `expires_ms`. An input of a lineage
+/// only loses its names for now.
 pub(crate) fn start_deleting(machine: &mut Machine<'_>, mut row: ArtifactRow) -> Result<(), Fault> {
     names::drop_all(machine, &mut row)?;
     if ArtifactReferences::find_lineage(&machine.rows, row.artifact_id)?.is_some() {
@@ -114,9 +114,6 @@ pub(crate) fn start_deleting(machine: &mut Machine<'_>, mut row: ArtifactRow) ->
     }
     for chunk in row.take_chunks() {
         end_reference(machine, &chunk.to_string(), Reference::Snapshot(row.artifact_id))?;
-    }
-    if !row.inline.is_empty() {
-        return Ok(ArtifactTable::delete(machine, row.artifact_id)?);
     }
     row.state = ArtifactState::ARTIFACT_DELETING;
     row.expires_ms = machine.now_ms();

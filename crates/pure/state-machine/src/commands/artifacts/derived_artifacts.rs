@@ -11,10 +11,9 @@ use crate::machine::Machine;
 use crate::reply::precondition;
 use crate::tables::{ArtifactReferences, ArtifactTable, Reference};
 
-/// Returns whether replicas store fragments or copies of the artifact. Inline and derived ones have
-/// none.
+/// Returns whether replicas store fragments or copies of the artifact. A derived one has none.
 pub fn has_files(row: &ArtifactRow) -> bool {
-    row.inline.is_empty() && !row.has_lineage()
+    !row.has_lineage()
 }
 
 /// Returns the ids of the artifacts that a lineage needs.

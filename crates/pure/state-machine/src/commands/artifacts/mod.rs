@@ -4,7 +4,6 @@ pub(crate) mod artifact_deletion;
 pub(crate) mod artifact_use;
 pub(crate) mod derived_artifacts;
 pub(crate) mod disk_quota;
-pub(crate) mod inline_artifacts;
 pub(crate) mod name_versions;
 pub(crate) mod names;
 pub(crate) mod pinned_inputs;

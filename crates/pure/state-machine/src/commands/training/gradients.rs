@@ -20,7 +20,7 @@ use super::{
     archive, assignment_holder, assignments, disputes, kept_rounds, offers, pinned_shards,
     quarantine, rounds, row_cursors, shard_states, sketches,
 };
-use crate::commands::artifacts::{inline_artifacts, uploads};
+use crate::commands::artifacts::uploads;
 use crate::commands::jobs::job_end::{end_job, halt};
 use crate::commands::jobs::job_phase;
 use crate::commands::lookup;
@@ -323,23 +323,14 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
     if is_offer {
         offers::check(command, &ledger.job_row, &ledger.task_row, &ledger.contribution)?;
     }
-    let begun = (command.inline.is_empty() && !is_offer)
-        .then(|| begun_artifact(machine, command))
-        .transpose()?;
+    let begun = (!is_offer).then(|| begun_artifact(machine, command)).transpose()?;
     if is_other_platform(&ledger.job_row, &description.platform_fingerprint) {
         return refuse_platform(machine, command, ledger);
     }
     shard_states::keep(machine, &ledger.job_row, &description.shard_state_artifact)?;
     let artifact = match begun {
         Some(begun) => uploads::commit_by_receipts(machine, begun, command.get_receipts())?,
-        None if is_offer => ArtifactRow::default(),
-        None => inline_artifacts::commit(
-            machine,
-            &ledger.job_row,
-            "gradient",
-            &command.inline,
-            &command.digest,
-        )?,
+        None => ArtifactRow::default(),
     };
     let id = artifact.artifact_id;
 

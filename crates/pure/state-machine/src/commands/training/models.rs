@@ -21,7 +21,7 @@ use super::{
 };
 use crate::commands::access::group_quotas;
 use crate::commands::artifacts::artifact_deletion::{self, UPDATE_KIND};
-use crate::commands::artifacts::{derived_artifacts, inline_artifacts, uploads};
+use crate::commands::artifacts::{derived_artifacts, uploads};
 use crate::commands::jobs::job_end;
 use crate::commands::jobs::job_phase::{phase_name, require_running};
 use crate::commands::lookup;
@@ -235,12 +235,11 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
     let mut contributions = read::contributions(&machine.rows, job_row.sequence, round.round)?;
     check_inputs(command, &job_row, &round, &contributions)?;
     check_digest("optimizer_state_digest", &command.optimizer_state_digest)?;
-    if command.model_inline.is_empty() && command.optimizer_state_artifact == command.model_artifact
-    {
+    if command.optimizer_state_artifact == command.model_artifact {
         return Err(invalid("optimizer_state_artifact", "must not be the artifact of the model"));
     }
     let lineage = commit_update(machine, command, &job_row, &round)?;
-    let (model, state) = commit_model_and_state(machine, command, &job_row, lineage.as_ref())?;
+    let (model, state) = commit_model_and_state(machine, command, lineage.as_ref())?;
 
     round.phase = RoundPhase::ROUND_COMMITTED;
     round.inputs_hash = command.inputs_hash.clone();
@@ -276,37 +275,24 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
 fn commit_model_and_state(
     machine: &mut Machine<'_>,
     command: &CommitModel,
-    job_row: &JobRow,
     lineage: Option<&Lineage>,
 ) -> Result<(ArtifactRow, ArtifactRow), Fault> {
-    let model = match command.get_model_inline() {
-        [] => commit_artifact(
-            machine,
-            command,
-            command.model_artifact,
-            &command.model_digest,
-            &command.model_receipts,
-            lineage,
-        )?,
-        bytes => inline_artifacts::commit(machine, job_row, "model", bytes, &command.model_digest)?,
-    };
-    let state = match command.get_optimizer_state_inline() {
-        [] => commit_artifact(
-            machine,
-            command,
-            command.optimizer_state_artifact,
-            &command.optimizer_state_digest,
-            &command.optimizer_state_receipts,
-            lineage,
-        )?,
-        bytes => inline_artifacts::commit(
-            machine,
-            job_row,
-            "state",
-            bytes,
-            &command.optimizer_state_digest,
-        )?,
-    };
+    let model = commit_artifact(
+        machine,
+        command,
+        command.model_artifact,
+        &command.model_digest,
+        &command.model_receipts,
+        lineage,
+    )?;
+    let state = commit_artifact(
+        machine,
+        command,
+        command.optimizer_state_artifact,
+        &command.optimizer_state_digest,
+        &command.optimizer_state_receipts,
+        lineage,
+    )?;
     Ok((model, state))
 }
 

@@ -5,11 +5,11 @@
 //! withdrawn, and the shard is computed again.
 
 use protobuf::Message;
-use raftgrid_proto::aggregators::WORKERS;
+use raftgrid_proto::aggregators;
 use raftgrid_proto::limits::SLICE_PORT_BYTES_MAX;
 use raftgrid_proto::v1::{
-    CommitGradient, ContributionRow, JobRow, Outcome, RefusedResult, RoundPhase, RoundRow, TaskRow,
-    WithdrawGradient,
+    CommitGradient, ContributionRow, JobRow, OfferPause, Outcome, RefusedResult, RoundPhase,
+    RoundRow, TaskRow, WithdrawGradient,
 };
 
 use super::rounds::{self, train_job};
@@ -17,22 +17,51 @@ use super::{assignments, disputes, row_cursors, shard_states};
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::ledger::WITHDRAWN;
-use crate::limits::REFUSED_MAX;
+use crate::limits::{OFFER_PAUSE_ROUNDS, REFUSED_MAX};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{precondition, refuse};
 use crate::rows::Table;
-use crate::tables::JobTable;
+use crate::tables::{JobTable, TaskTable};
 use crate::text_limits::{check_bytes, cut};
 
-/// Returns whether the attempt may keep its gradient for this shard, instead of storing it. After
-/// a withdrawal it may not, so that the round ends even if its worker always fails.
+/// Returns whether the attempt may keep its gradients of the job's open round, instead of storing
+/// them.
+pub fn may_hold(job_row: &JobRow, task_row: &TaskRow) -> bool {
+    let job = job_row.get_job();
+    aggregators::may_be_workers(job) && !is_paused(task_row, job.rounds_committed)
+}
+
+/// Like `may_hold`, for one shard. A shard that was often withdrawn must be stored, so that its
+/// round ends even if every new attempt fails.
 pub fn may_offer(job_row: &JobRow, task_row: &TaskRow, shard: &ContributionRow) -> bool {
-    let task = task_row.get_task();
-    let is_own = |one: &RefusedResult| one.task_id == task.task_id && one.attempt == task.attempt;
-    job_row.get_job().get_spec().get_train().aggregators == WORKERS
-        && shard.refused.len() < REFUSED_MAX
-        && !shard.refused.iter().any(|one| one.outcome == WITHDRAWN && is_own(one))
+    may_hold(job_row, task_row) && shard.refused.len() < REFUSED_MAX
+}
+
+fn pause_of_attempt(task_row: &TaskRow) -> Option<&OfferPause> {
+    task_row.offer_pause.as_ref().filter(|pause| pause.epoch == task_row.open_epoch)
+}
+
+fn is_paused(task_row: &TaskRow, round: u64) -> bool {
+    pause_of_attempt(task_row)
+        .is_some_and(|pause| round < pause.first_round.saturating_add(pause.rounds))
+}
+
+/// Makes the attempt store its next gradients. Otherwise a worker that answers the probe of a
+/// replica, but fails in each sum, would cost a step in each round.
+fn pause_offers(machine: &mut Machine<'_>, withdrawn: &ContributionRow) -> Result<(), Fault> {
+    let holder = read::task_by_id(&machine.rows, &withdrawn.task_id)?
+        .filter(|row| row.open_epoch == withdrawn.epoch && !is_paused(row, withdrawn.round));
+    let Some(mut task_row) = holder else { return Ok(()) };
+    let rounds_before = pause_of_attempt(&task_row).map_or(1, |pause| pause.rounds);
+    task_row.set_offer_pause(OfferPause {
+        epoch: withdrawn.epoch,
+        first_round: withdrawn.round,
+        rounds: rounds_before.saturating_mul(OFFER_PAUSE_ROUNDS),
+        ..OfferPause::default()
+    });
+    TaskTable::put(machine, task_row)?;
+    Ok(())
 }
 
 pub(super) fn check(
@@ -85,6 +114,7 @@ pub(crate) fn withdraw(machine: &mut Machine<'_>, command: &WithdrawGradient) ->
     if !raftgrid_base::mutant::on("withdrawal_keeps_rows") {
         row_cursors::rewind(&mut job_row, &offered);
     }
+    pause_offers(machine, &offered)?;
     shard_states::let_expire(machine, &job_row, &offered)?;
     if disputes::is_disputed(&job_row, number, shard) {
         job_row.dispute = None.into();

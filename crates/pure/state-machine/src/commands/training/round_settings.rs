@@ -1,7 +1,6 @@
 //! Checks the settings of a train job's rounds: minimum, deadline, extensions and shortfall. Each
 //! refusal names the field.
 
-use raftgrid_proto::aggregators::{REPLICAS, WORKERS};
 use raftgrid_proto::limits::PROCESSES_MAX;
 use raftgrid_proto::platforms::{ANY, MIXED, PORTABLE, SAME};
 use raftgrid_proto::v1::TrainSpec;
@@ -22,21 +21,10 @@ pub(crate) fn check(train: &TrainSpec) -> Result<(), Fault> {
         let why = format!("must be {PAUSE} or {FAIL}, is \"{}\"", train.on_shortfall);
         return Err(invalid("spec.train.on_shortfall", why));
     }
-    if !["", REPLICAS, WORKERS].contains(&train.aggregators.as_str()) {
-        let why = format!("must be {REPLICAS} or {WORKERS}, is \"{}\"", train.aggregators);
-        return Err(invalid("spec.train.aggregators", why));
-    }
     if !["", MIXED, SAME, PORTABLE, ANY].contains(&train.platform.as_str()) {
         let why =
             format!("must be {MIXED}, {SAME}, {PORTABLE} or {ANY}, is \"{}\"", train.platform);
         return Err(invalid("spec.train.platform", why));
-    }
-    if train.private && train.aggregators == WORKERS {
-        let why = format!(
-            "must be {REPLICAS} in a private job, because aggregators see the gradients of all \
-             trainers"
-        );
-        return Err(invalid("spec.train.aggregators", why));
     }
     if train.processes > PROCESSES_MAX {
         return Err(invalid(

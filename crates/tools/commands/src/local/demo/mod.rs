@@ -170,7 +170,6 @@ fn training(script: &Path, rounds: u64, name: &str, workers: u32) -> Train {
         seed: 0,
         verify: 0.01,
         private: false,
-        aggregators: None,
         platform: None,
         processes: None,
         sites: Vec::new(),
