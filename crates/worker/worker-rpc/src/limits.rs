@@ -35,3 +35,5 @@ const _: () = assert!(SHARD_WAIT_MS_MAX >= 1_000);
 pub const STATE_WAIT: Duration = Duration::from_secs(2);
 /// Time for another worker to send one chunk of a state.
 pub const STATE_CHUNK_TIMEOUT: Duration = Duration::from_secs(15);
+/// The replicas store a gradient of fewer bytes. That is quicker than the calls for its slices.
+pub const OFFERED_BYTES_MIN: u64 = 128 << 10;

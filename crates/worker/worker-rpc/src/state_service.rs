@@ -124,7 +124,7 @@ impl StateService {
         }
         let Ok(keeper) = self.keeper(task) else { return };
         keeper.begin_sync(head.round);
-        // Workers that must not see each other's gradients open no port.
+        // Workers that don't exchange gradients open no port (decision 0083).
         if task.holder.is_some() {
             head.state_holder = self.port.port_with(&keeper.token).ok().into();
         }
