@@ -51,7 +51,7 @@ def parse_arguments():
     parser.add_argument("--workers", type=int, default=8)
     parser.add_argument("--parameters", type=int, default=500_000)
     parser.add_argument("--delay", type=int, default=0, help="as for raftgrid.Run")
-    parser.add_argument("--seconds", type=float, default=150, help="of each scenario")
+    parser.add_argument("--seconds", type=float, default=180, help="of each scenario")
     parser.add_argument("--stretch", type=float, default=1, help="multiplies all times")
     parser.add_argument("flags", nargs="*", help="of gridctl train, after --")
     return parser.parse_args()

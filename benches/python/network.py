@@ -151,11 +151,10 @@ class Network:
         self._processes[process] = path
         return process
 
-    def kill(self, pid):
-        """Kills a process of `start`. `check_processes` then ignores it."""
-        (process,) = (process for process in self._processes if process.pid == pid)
-        process.kill()
-        del self._processes[process]
+    def kill(self, machine):
+        """Kills all processes of a machine. `check_processes` then ignores them."""
+        killed = _kill_processes(machine)
+        self._processes = {it: log for it, log in self._processes.items() if it.pid not in killed}
 
     def check_processes(self):
         """Raises ProcessFailed if a process of `start` has ended with an error."""
@@ -239,10 +238,17 @@ def _remove_namespace(machine):
     if not _namespace_file(machine).exists():
         return
     # Tasks can outlive a killed worker.
-    for pid in set(map(int, _run(f"ip netns pids {_namespace(machine)}").split())) - {os.getpid()}:
+    _kill_processes(machine)
+    _run(f"ip netns delete {_namespace(machine)}")
+
+
+def _kill_processes(machine):
+    """Returns their ids."""
+    pids = set(map(int, _run(f"ip netns pids {_namespace(machine)}").split())) - {os.getpid()}
+    for pid in pids:
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
-    _run(f"ip netns delete {_namespace(machine)}")
+    return pids
 
 
 @contextmanager

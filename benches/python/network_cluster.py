@@ -54,7 +54,7 @@ class NetworkCluster:
 
     def kill_worker(self, machine):
         """Its tasks die with it."""
-        self._network.kill(self.pids[machine])
+        self._network.kill(machine)
 
     def gridctl_command(self, *args):
         return [self._programs / "gridctl", "--endpoints", self.endpoints, *args]

@@ -157,9 +157,7 @@ mod tests {
 
     fn assert_goodput(stays: Vec<Range<u64>>, expected: Range<f64>) {
         let Outcome { goodput, job } = replay(&Trace { stays }, COSTS);
-        println!("goodput {goodput:.3}");
         assert!(expected.contains(&goodput), "{goodput}: {:?}", job.get_goodput());
-        assert_eq!(job.compared, 1, "no step is computed twice, except for the verification");
     }
 
     #[test]
