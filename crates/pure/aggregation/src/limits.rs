@@ -22,12 +22,15 @@ pub const CHECK_WINDOW_BYTES: usize = 1024 * 1024;
 /// Number of elements of an update that are applied at a time.
 pub const APPLY_WINDOW_ELEMENTS: usize = 128 * 1024;
 /// Number of slices of a model, unless they would have more than `SLICE_ELEMENTS_MAX` elements, or
-/// less than a block of quantized values.
-pub const SLICES_MIN: usize = 64;
+/// less than a block of quantized values. Each slice costs two calls for each worker, and the calls
+/// for a small one take longer than its bytes.
+pub const SLICES_MIN: usize = 16;
 /// Number of elements in a slice of a large model.
 pub const SLICE_ELEMENTS_MAX: usize = 128 * 1024;
 /// Bytes of slices that a machine requests ahead. They fill 1 Gbit/s at a round trip of 50 ms.
 pub const SLICE_BYTES_AHEAD: u64 = 6 << 20;
+/// Number of small slices that a machine requests ahead.
+pub const SLICES_AHEAD_MAX: u64 = 64;
 /// Number of elements that are converted from bytes at a time. A few such blocks fit into the
 /// first-level cache.
 pub const BLOCK_ELEMENTS: usize = 512;

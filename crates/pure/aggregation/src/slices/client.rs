@@ -3,7 +3,7 @@
 use raftgrid_proto::v1::{GetSliceRequest, SlicePort, SliceResponse, SumSliceRequest};
 
 use super::pieces::SliceError;
-use crate::limits::{SLICE_BYTES_AHEAD, SLICES_MIN};
+use crate::limits::{SLICE_BYTES_AHEAD, SLICES_AHEAD_MAX};
 
 #[derive(Clone, Debug)]
 pub enum SliceCall {
@@ -29,5 +29,5 @@ pub trait SliceClient: Send + Sync {
 /// busy.
 pub fn requests_ahead(total_bytes: u64, slices: usize, ports: usize) -> usize {
     let by_size = SLICE_BYTES_AHEAD / (total_bytes / slices.max(1) as u64).max(1);
-    (by_size.min(SLICES_MIN as u64) as usize).max(2 * ports).max(2)
+    (by_size.min(SLICES_AHEAD_MAX) as usize).max(2 * ports).max(2)
 }
