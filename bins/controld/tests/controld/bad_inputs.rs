@@ -343,8 +343,9 @@ fn invalid_gradients_of_each_kind_are_refused_and_change_nothing() {
         model_after,
         "the invalid gradients had no effect"
     );
-    // This comes last, because a broken upload can be resumed for a minute.
-    wait_for("nothing left of refused uploads", || (cluster.uploads_on_disks() == 0).then_some(()));
+    // Each replica keeps a few broken uploads for a minute. Each kind has more cases than that.
+    let resumable = stubs.len() * raftgrid_api::limits::RESUMABLE_UPLOADS_MAX;
+    wait_for("no other file", || (cluster.uploads_on_disks() <= resumable).then_some(()));
 }
 
 fn path_like_names_are_refused(cluster: &Cluster, client: &Client) {
