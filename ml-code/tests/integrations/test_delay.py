@@ -48,7 +48,13 @@ def late_merge(batches_of_shards, data):
 def test_a_shard_takes_the_mean_with_the_jobs_model_after_the_delay(jobs, name):
     options = dict(every=EVERY, delay=DELAY, sgd=True, epochs=1, rows=8 * UPDATES)
     job = jobs.port(SCRIPTS[name], 2, **options)
-    expected = late_merge(map(batches_of, job.folders.values()), Points(8 * UPDATES))
+
+    def reference(_):
+        """It has its own process, because no fork can add a device after a backward pass."""
+        batches = map(batches_of, job.folders.values())
+        torch.save(late_merge(batches, Points(8 * UPDATES)), "final.pt")
+
+    expected = torch.load(jobs.original(reference) / "final.pt")
     for folder in job.folders.values():
         torch.testing.assert_close(torch.load(folder / "final.pt"), expected, rtol=0, atol=1e-6)
 
