@@ -175,7 +175,7 @@ def test_logs_alone_are_not_restored_and_a_save_that_never_ends_is_reported(job)
     job.crash()
     assert job.ask(0, "os.path.exists('out')") is False
     assert "started from the beginning" in job.status()["notes"][0]
-    assert "starts from the beginning" in job.grid.run("job", "logs", job.name).stdout
+    wait_until(lambda: "starts from the beginning" in job.grid.run("job", "logs", job.name).stdout)
 
 
 def test_a_checkpoint_without_the_file_of_one_rank_is_left_out(job):
