@@ -107,7 +107,8 @@ def test_only_the_first_restart_replays_on_purpose_and_none_changes_a_bit(traini
     audit = trainings.grid.json("job", "audit", job["job"])
     assert job["tasks"][0]["attempt"] >= 3
     assert (audit["reproducible"], audit["compared"]) == ("yes", 1)
-    trainings.grid.run("job", "replay", job["job"], "--round", 2, "--shard", 1)
+    here = ["--trust", "--python", sys.executable]
+    trainings.grid.run("job", "replay", job["job"], "--round", 2, "--shard", 1, *here)
 
 
 @pytest.mark.campaign
