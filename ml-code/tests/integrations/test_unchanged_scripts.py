@@ -64,8 +64,7 @@ def test_the_bits_are_those_of_torchrun(machines, tmp_path, framework, checkpoin
     gate.unlink()
     grid.run("job", "wait", "job")
     log = grid.run("task", "logs", "job/member-1").stdout
-    # A third attempt, without steps, follows if PyTorch aborts at the end of the second.
-    assert re.findall(r"step (\d+)\n", log.partition("starts again")[2])[0] == "10"
+    assert re.findall(r"step (\d+)\n", log.rpartition("starts again")[2])[0] == "10"
     grid.run("artifact", "get", "job/checkpoints", tmp_path / "out")
     expected = under_torchrun(framework, dtype, tmp_path / "plain")
     assert (tmp_path / "out/final.txt").read_text() == expected

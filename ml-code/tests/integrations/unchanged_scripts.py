@@ -156,4 +156,7 @@ def lightning():
 
 if __name__ == "__main__":
     globals()[sys.argv[1]]()
+    dist.barrier()
     dist.destroy_process_group()
+    # After FSDP over gloo, PyTorch can abort the process while Python shuts down.
+    os._exit(0)
