@@ -1,6 +1,6 @@
 """Starts the systems that `time-to-loss.py` compares.
 
-Each has `machines`, one for each trainer, and `replace(machine)`, which starts a killed one anew.
+A system lists the machines of its trainers in `machines`. `replace` restarts a killed machine.
 """
 
 import sys

@@ -19,7 +19,7 @@ for step in job.rounds():
         (notes / "killed").touch()
         os.kill(os.getpid(), signal.SIGKILL)
     state = np.ones(1 << 20, np.float32) if step.state is None else step.state + 1
-    time.sleep(0.1)
+    time.sleep(0.1)  # stands for the computation
     step.push({"w": state[-2:]}, state=state)
 job.result({"w": float(job.load_final()["w"][0])})
 """

@@ -102,7 +102,7 @@ impl SliceServer {
         Self { service, address, endpoints, open: Mutex::default() }
     }
 
-    /// Returns the keepers whose states it serves.
+    /// The port serves the states of these keepers.
     pub(crate) fn keepers(&self) -> &Arc<Keepers> {
         &self.service.keepers
     }

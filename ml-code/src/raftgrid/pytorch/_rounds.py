@@ -38,7 +38,7 @@ _log = logging.getLogger("raftgrid")
 
 @dataclass
 class _Sync:
-    """A sync whose first half is done."""
+    """A sync that has begun, but has not loaded the next model yet."""
 
     own: Message
     next_step: Optional[Callable[[], StepInfo]] = None

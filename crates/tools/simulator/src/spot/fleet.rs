@@ -125,7 +125,7 @@ impl Fleet {
         self.plane.inputs.push(Input::QuorumConfirmed { ticket: self.heartbeats });
     }
 
-    /// Withdraws the gradients whose holders are gone. If there are none, the sum has succeeded.
+    /// The sum succeeds if all holders are alive. Otherwise the lost gradients are withdrawn.
     fn end_sum(&mut self, round: u64, live: &BTreeSet<u64>) {
         let mut lost = views::contributions(&self.plane.rows, JOB, round).expect(IN_MEMORY);
         lost.retain(|row| !live.contains(&row.epoch));

@@ -65,7 +65,7 @@ impl Trainer {
         self.uploads.values().map(|upload| upload.due_ms).fold(self.due_ms, u64::min)
     }
 
-    /// Does what is due. `live` has the lease epochs of the trainers whose machines are there.
+    /// Does what is due. `live` has the lease epochs of all running trainers.
     pub(super) fn advance(&mut self, plane: &mut ControlPlane, live: &BTreeSet<u64>) {
         self.end_uploads(plane);
         let has_news = matches!(self.stage, Stage::Idle(seen) if seen != plane.work_revision);

@@ -21,7 +21,7 @@ const POLL: Duration = Duration::from_millis(STATE_POLL_MS);
 #[derive(Default)]
 struct Shared {
     queue: Queue,
-    /// The round whose sync needs the link.
+    /// Uploads slow down during the sync of this round.
     syncing_round: Option<u64>,
     is_dismissed: bool,
 }

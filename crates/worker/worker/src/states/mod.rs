@@ -38,7 +38,7 @@ impl Keepers {
         if let Some(keeper) = all.iter().find(|keeper| Arc::ptr_eq(&keeper.task, task)) {
             return Ok(keeper.clone());
         }
-        // This attempt may still need states of the one before it, but not of older ones.
+        // A new attempt needs only the states of the previous attempt.
         let earlier = all.iter().rev().filter(|keeper| keeper.task.task_id == task.task_id);
         earlier.skip(1).for_each(|keeper| keeper.dismiss());
         let control_plane = control_plane_of(control_plane, &task.lease());

@@ -29,7 +29,8 @@ pub(super) struct State {
     is_common: bool,
 }
 
-/// The states of the two newest rounds, and those whose upload is due. The oldest comes first.
+/// Keeps the states of the two newest rounds, and older states that are due for an upload. The
+/// oldest comes first.
 #[derive(Default)]
 pub(super) struct Queue {
     states: Vec<State>,

@@ -487,7 +487,7 @@ fn a_restarted_worker_gets_its_trainer_back_immediately() {
     );
 }
 
-/// Returns the comparisons and the goodput of a job whose steps take a second.
+/// Runs a job with steps of one second. Returns its number of comparisons, and its goodput.
 fn with_idle_verification(trainers: u32) -> (u64, Goodput) {
     let mut cluster = Cluster::new(trainers as usize);
     cluster.workers.iter_mut().for_each(|worker| worker.pace_ms = 1_000);

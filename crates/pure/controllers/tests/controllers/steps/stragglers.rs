@@ -218,7 +218,7 @@ fn a_first_step_straggles_after_twice_the_time_of_the_others() {
     }
 }
 
-/// Trainer 1 has shard 0, whose last step took 1.9 s on trainer 0. Returns when it gets a backup.
+/// Shard 0 took 1.9 s on trainer 0, and has moved to trainer 1. Returns the time of its backup.
 fn backup_at(replayed_rounds: u32, assigned_ms: u64, answered_ms: u64) -> u64 {
     let mut world = waiting_for(&job(), RoundPhase::ROUND_OPEN, TRAINERS);
     let mut last = contribution_row(ROUND, 0, 0, "node-0");
