@@ -63,6 +63,8 @@ class TrainerRun(Shard, TrainerCallback):
     """What `attach` returns. Only the main shard reports to trackers, pushes to the Hub, and stops
     a training early."""
 
+    _OWN_PLACE = ("output_dir", "callbacks")
+
     def __init__(
         self, trainer: Any, every: int, averaging: Averaging, split: bool, named: Dict[str, Any]
     ) -> None:
@@ -105,6 +107,12 @@ class TrainerRun(Shard, TrainerCallback):
 
     def _attach(self, split: bool) -> None:
         host = self._host
+        if host.is_fsdp_enabled:
+            self._shard_model()
+        # It may have parameters that the model lacks, such as those of a loss.
+        host.create_optimizer()
+        self._declared.add("optimizer", host.optimizer)
+        self._join()
         if split:
             host.train_dataset = self._split(host.train_dataset)
         host.args.output_dir = self._own_folder(host.args.output_dir)
@@ -113,12 +121,6 @@ class TrainerRun(Shard, TrainerCallback):
             host.args.push_to_hub = False
             for tracker in get_reporting_integration_callbacks(host.args.report_to):
                 host.remove_callback(tracker)
-        if host.is_fsdp_enabled:
-            self._shard_model()
-        # It may have parameters that the model lacks, such as those of a loss.
-        host.create_optimizer()
-        self._declared.add("optimizer", host.optimizer)
-        self._join()
         if self._target is not None:
             self._prepare_resume(self._target)
         host.add_callback(self)

@@ -11,6 +11,7 @@ checkpoint, in a folder of ours.
 
 from __future__ import annotations
 
+import copy
 import os
 import re
 import shutil
@@ -31,9 +32,11 @@ from torch.utils.data.distributed import DistributedSampler
 from ._tensors import torch_module
 from .optimizer import Optimizer
 from .pytorch import _data, _parts, _settings
+from .pytorch._adoption import Adoption
 from .pytorch._cursor import Cursor, start_persistent_workers
 from .pytorch._files import Output
 from .pytorch._messages import Kind
+from .pytorch._parts import Parts
 from .pytorch._shard import EVERY_DEFAULT, Shard
 from .pytorch._weights import Averaging
 
@@ -80,6 +83,8 @@ class Rounds(Shard, Callback):
     Raises:
         ScriptRefused: a setting of the `Trainer` or of the job can't work. `fit` raises it too.
     """
+
+    _OWN_PLACE = ("folder", "callbacks")
 
     def __init__(
         self,
@@ -170,6 +175,10 @@ class Rounds(Shard, Callback):
                 self._cursor.seek(self._target["position"], self._target["marks"])
         return self._cursor
 
+    def _adopt_outputs(self, adoption: Adoption, donor: Parts, own: Parts) -> Parts:
+        position = f"output {_CHECKPOINT}"
+        return {**super()._adopt_outputs(adoption, donor, own), position: donor[position]}
+
     def _make_checkpoint_folder(self) -> None:
         self._temporary = tempfile.TemporaryDirectory(prefix="raftgrid-state-")
         folder = Path(self._trainer.island.from_first(lambda: self._temporary.name))
@@ -201,6 +210,11 @@ class Rounds(Shard, Callback):
             "metrics": dict(trainer.callback_metrics),
             "settings": self._settings,
             "folder": str(self._folder),
+            "callbacks": {
+                each.state_key: each.state_dict()
+                for each in trainer.callbacks
+                if isinstance(each, (EarlyStopping, ModelCheckpoint))
+            },
             "unused optimizers": unused,
             "has validated": self._has_validated,
         }
@@ -251,7 +265,11 @@ class Rounds(Shard, Callback):
 
     def on_load_checkpoint(self, trainer: Any, pl_module: Any, checkpoint: Dict[str, Any]) -> None:
         """Each attempt has another folder, in which `ModelCheckpoint` would forget its best."""
-        for saver in _savers(trainer) if self._target is not None else ():
+        if self._target is None:
+            return
+        # The checkpoint may be that of a donor.
+        checkpoint["callbacks"].update(copy.deepcopy(self._target["callbacks"]))
+        for saver in _savers(trainer):
             saver.dirpath = self._own_folder(str(saver.dirpath))
             if state := checkpoint["callbacks"].get(saver.state_key):
                 self._keep_dirpath(saver, state["dirpath"])

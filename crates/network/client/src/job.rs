@@ -2,7 +2,7 @@ use raftgrid_proto::limits::PAGE_ROWS_MAX;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{
     AUDIT_JOB, CANCEL_JOB, GET_JOB, JOB_CURVES, LIST_JOBS, RECOMPUTE_ROUND, REMOVE_JOB, RESUME_JOB,
-    RETRY_ELEMENTS, STOP_JOB, SUBMIT_JOB,
+    RETRY_ELEMENTS, SCALE_JOB, STOP_JOB, SUBMIT_JOB,
 };
 
 use crate::call::{Client, all_pages, request_id};
@@ -72,6 +72,17 @@ impl Client {
             ..Default::default()
         };
         Ok(self.call(&STOP_JOB, &request, self.config().timeout)?.take_job())
+    }
+
+    /// Sets the number of trainers of an elastic job, or of one with `job.rounds()`.
+    pub fn scale_job(&self, job_id: &str, trainers: u32) -> Result<Job, ClientError> {
+        let request = ScaleJobRequest {
+            job_id: job_id.to_owned(),
+            request_id: request_id(),
+            trainers,
+            ..Default::default()
+        };
+        Ok(self.call(&SCALE_JOB, &request, self.config().timeout)?.take_job())
     }
 
     /// Continues a paused job, a training that has ended, or a pipeline at its failed steps.

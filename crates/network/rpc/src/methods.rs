@@ -169,6 +169,8 @@ methods! {
         (ResumeJobRequest) -> ResumeJobResponse;
     STOP_JOB [Submit, audited]: Unary "/raftgrid.v1.JobService/Stop"
         (StopJobRequest) -> StopJobResponse;
+    SCALE_JOB [Submit, audited]: Unary "/raftgrid.v1.JobService/Scale"
+        (ScaleJobRequest) -> ScaleJobResponse;
     REMOVE_JOB [Submit, audited]: Unary "/raftgrid.v1.JobService/Remove"
         (RemoveJobRequest) -> RemoveJobResponse;
     WATCH_JOB [Read]: ServerStreaming "/raftgrid.v1.JobService/Watch"

@@ -9,10 +9,10 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftgrid_proto::sites;
 use raftgrid_proto::v1::{
     Command_oneof_kind, JobPhase, Node, NodeRow, Phase, PreemptTask, TaskRow,
 };
+use raftgrid_proto::{sites, trainers};
 use raftgrid_state_machine::{RoundPolicy, predicates};
 
 use crate::limits::DEADLOCK_WAIT_LEASES;
@@ -38,17 +38,18 @@ impl<'a> Blocked<'a> {
         let job = job_view.row.get_job();
         let spec = job.get_spec();
         let has_sites = !spec.get_train().sites.is_empty() || spec.min_at_sites > 0;
-        if !(has_sites || job.pins_shards) || job.phase != JobPhase::JOB_RUNNING {
+        let needs_all_tasks = job.pins_shards && !job.is_elastic();
+        if !(has_sites || needs_all_tasks) || job.phase != JobPhase::JOB_RUNNING {
             return None;
         }
-        let needed = view
-            .tasks_of_job(sequence)
-            .filter(|(_, row)| job.pins_shards || sites::of_task(row.get_task()).is_some());
+        let needed = view.tasks_of_job(sequence).filter(|(_, row)| match needs_all_tasks {
+            true => trainers::is_essential(job, &row.get_task().task_id),
+            false => sites::of_task(row.get_task()).is_some(),
+        });
         let (placed, waiting) = needed.partition(|(_, row)| row.open_epoch != 0);
         let priority = spec.get_task().priority;
-        let mut blocked =
-            Self { sequence, priority, needs_all_tasks: job.pins_shards, placed, waiting };
-        let lacks_tasks = job.pins_shards || blocked.keep_missing_sites(job_view);
+        let mut blocked = Self { sequence, priority, needs_all_tasks, placed, waiting };
+        let lacks_tasks = needs_all_tasks || blocked.keep_missing_sites(job_view);
         (lacks_tasks && !blocked.waiting.is_empty()).then_some(blocked)
     }
 

@@ -8,6 +8,7 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
+mod absence;
 mod archives;
 mod arrays;
 mod artifact_expiry;
@@ -38,7 +39,9 @@ mod step_context;
 mod stop_commands;
 mod stragglers;
 mod suspects;
+mod takeovers;
 mod timers;
+mod trainers;
 mod types;
 mod verify;
 mod view;

@@ -106,6 +106,9 @@ pub const AGEING_MS: u64 = 30_000;
 pub const DEADLINE_CHECK_MS: Millis = 500;
 /// How long round 0 waits for trainers that have a node but are not ready yet.
 pub const FIRST_ROUND_WAIT_MS: Millis = 3_000;
+/// A trainer of an elastic job hangs if it needs so many times as long as the others, and two
+/// leases more.
+pub const HANG_FACTOR: u64 = 5;
 /// Number of committed rounds from which the usual time of a job's rounds is taken. It is their
 /// median, so the rounds during one outage don't change it.
 pub const USUAL_ROUNDS: usize = 64;

@@ -331,6 +331,7 @@ fn allows_progress(kind: &Command_oneof_kind) -> bool {
             | Command_oneof_kind::assign_shards(_)
             | Command_oneof_kind::commit_model(_)
             | Command_oneof_kind::seal_round(_)
+            | Command_oneof_kind::move_shard(_)
             | Command_oneof_kind::extend_round(_)
             | Command_oneof_kind::withdraw_gradient(_)
             | Command_oneof_kind::materialize_elements(_)

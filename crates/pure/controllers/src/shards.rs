@@ -19,10 +19,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use protobuf::RepeatedField;
-use raftgrid_proto::trainers::may_compute;
 use raftgrid_proto::v1::{
-    AssignShards, AssignmentRow, Command_oneof_kind, Job, JobPhase, NodeStatus, Phase, RoundPhase,
-    SealRound, ShardAssignment, Task, TaskRow, WithdrawGradient,
+    AssignShards, AssignmentRow, Command_oneof_kind, JobPhase, RoundPhase, ShardAssignment,
+    WithdrawGradient,
 };
 use raftgrid_state_machine::{PLATFORM, RoundPolicy, WITHDRAWN};
 
@@ -35,38 +34,11 @@ use crate::stragglers::{
     Arrivals, Progress, first_step_straggles_at, has_delayed, skips_round, straggles_at,
     with_several_steps, with_time_to_finish,
 };
+use crate::trainers::{Trainer, trainers};
 use crate::types::Millis;
 use crate::verify::{for_idle_trainers, must_verify};
 use crate::view::{JobView, RoundView, View};
-
-/// A trainer that can take assignments.
-#[derive(Clone, Debug)]
-struct Trainer<'a> {
-    sequence: u64,
-    task_id: &'a str,
-    node_id: &'a str,
-    epoch: u64,
-    /// Number of its unanswered assignments.
-    unfinished: usize,
-    /// It gets a shard only if no other trainer can take it.
-    may_hang: bool,
-    task: &'a Task,
-    job: &'a Job,
-}
-
-impl Trainer<'_> {
-    fn may_compute(&self, shard: u32) -> bool {
-        may_compute(self.job, self.task, shard)
-    }
-
-    /// Counts the shard as unfinished work, and returns its assignment.
-    fn take(&mut self, shard: u32, verify: bool) -> ShardAssignment {
-        self.unfinished += 1;
-        let task_id = self.task_id.to_owned();
-        let epoch = self.epoch;
-        ShardAssignment { shard, task_id, epoch, verify, ..ShardAssignment::default() }
-    }
-}
+use crate::{absence, takeovers};
 
 /// The assignments to propose for an open round, and what prevents others.
 #[derive(Debug, Default)]
@@ -97,8 +69,13 @@ impl Shards {
     ) -> Option<Millis> {
         self.forget_ended_jobs(context.view);
         let jobs = context.view.driven_jobs();
-        jobs.filter_map(|(sequence, job)| self.step_job(context, liveness, sequence, job, outbox))
-            .min()
+        let wakes = jobs.flat_map(|(sequence, job)| {
+            [
+                takeovers::step(context, liveness, job, outbox),
+                self.step_job(context, liveness, sequence, job, outbox),
+            ]
+        });
+        wakes.flatten().min()
     }
 
     /// Proposes at most one command for the job. Returns when to run again.
@@ -125,6 +102,7 @@ impl Shards {
         if let Some(until) = self.wait_for_trainers(now, view, sequence, job, trainers.len()) {
             return Some(until);
         }
+        absence::admit(job, head, &mut trainers);
         for trainer in &mut trainers {
             trainer.may_hang = skips_round(context, job, head, trainer.task_id);
         }
@@ -144,13 +122,12 @@ impl Shards {
             outbox.put(subject, Command_oneof_kind::assign_shards(assign));
             return None;
         }
-        if are_sites_away(context, job, sequence, head, &policy, &trainers) {
-            let job_id = job.row.get_job().job_id.clone();
-            let round = head.row.round;
-            let seal = SealRound { job_id, round, sites_are_away: true, ..SealRound::default() };
-            outbox.put(subject, Command_oneof_kind::seal_round(seal));
+        let closes_at = absence::closes_at(context, liveness, job, head, &trainers);
+        if closes_at.is_some_and(|at| now >= at) {
+            outbox.put(subject, absence::seal(job, head));
             return None;
         }
+        plan.next_check = [plan.next_check, closes_at].into_iter().flatten().min();
         match self.give_up_at(now, sequence, plan.refused_by_all) {
             Some((shard, at)) if now >= at => outbox.put(subject, reject(head, job, shard)),
             Some((_, at)) => return Some(plan.next_check.map_or(at, |next| next.min(at))),
@@ -221,6 +198,7 @@ pub(crate) fn plan_next(
         return None;
     }
     let mut trainers = trainers(context, liveness, sequence);
+    absence::admit_after(job, closed, &mut trainers);
     // Trainers that did not finish the closed round are still working on it.
     count_unfinished(context.view, closed, &mut trainers);
     // A trainer that hangs skips a round. Otherwise every round would be late, and that would
@@ -233,7 +211,10 @@ pub(crate) fn plan_next(
     let mut free: Vec<u32> = policy.shard_order(round).collect();
     let mut assignments = keep(&policy, closed, &empty, &mut trainers, &mut free);
     for shard in free {
-        assignments.push(assign(&mut trainers, shard, false, |_| true)?);
+        match assign(&mut trainers, shard, false, |_| true) {
+            None if !policy.is_elastic => return None,
+            assignment => assignments.extend(assignment),
+        }
     }
     let verified =
         assignments.iter().filter(|first| must_verify(context.view, job, round, first.shard));
@@ -282,30 +263,6 @@ fn plan_third(view: &View, job: &JobView, trainers: &mut [Trainer<'_>]) -> Optio
     assign_shards(job, dispute.round, vec![third])
 }
 
-/// Returns whether the round has its minimum, and no trainer can compute one of its missing shards.
-/// It waits for trainers that start for the first time since the job began or was resumed.
-fn are_sites_away(
-    context: &StepContext<'_>,
-    job: &JobView,
-    sequence: u64,
-    head: &RoundView,
-    policy: &RoundPolicy,
-    trainers: &[Trainer<'_>],
-) -> bool {
-    let job = job.row.get_job();
-    if job.get_spec().get_train().sites.is_empty() || policy.counted(&head.row) < policy.minimum {
-        return false;
-    }
-    let is_first = |row: &TaskRow| row.user_failures == 0 && row.infrastructure_failures == 0;
-    let is_starting =
-        |(_, row): (u64, &TaskRow)| row.open_epoch != 0 && !row.ready && is_first(row);
-    if context.view.tasks_of_job(sequence).any(is_starting) {
-        return false;
-    }
-    let mut missing = (0..policy.shards).filter(|shard| !head.has_contribution(*shard));
-    missing.all(|shard| !trainers.iter().any(|trainer| trainer.may_compute(shard)))
-}
-
 fn withdraw_lost(view: &View, job: &JobView, head: &RoundView) -> Option<WithdrawGradient> {
     let lost = head
         .submitted
@@ -337,55 +294,6 @@ fn assign_shards(
         assignments: RepeatedField::from_vec(assignments),
         ..AssignShards::default()
     })
-}
-
-/// Returns the job's trainers that can take assignments, ordered by sequence, with no work counted
-/// yet. Trainers on nodes quarantined for the job are included only if there are no others.
-fn trainers<'a>(context: &StepContext<'a>, liveness: &Liveness, job: u64) -> Vec<Trainer<'a>> {
-    let Some(job_row) = context.view.jobs.get(&job).map(|job| job.row.get_job()) else {
-        return Vec::new();
-    };
-    let train = job_row.get_spec().get_train();
-    let mut trainers: Vec<Trainer<'a>> = context
-        .view
-        .tasks_of_job(job)
-        .filter(|(_, row)| {
-            row.open_epoch != 0 && row.ready && row.get_task().phase != Phase::PHASE_STOPPING
-        })
-        .filter(|(_, row)| on_healthy_node(context, liveness, row))
-        .map(|(sequence, row)| Trainer {
-            sequence,
-            task_id: row.get_task().get_task_id(),
-            node_id: row.get_task().get_assigned_node_id(),
-            epoch: row.open_epoch,
-            unfinished: 0,
-            may_hang: false,
-            task: row.get_task(),
-            job: job_row,
-        })
-        .collect();
-    let trusted = |trainer: &Trainer<'_>| {
-        !job_row.quarantined_nodes.iter().any(|node| node == trainer.node_id)
-    };
-    // Shard i stands for site i. Without sites, each trainer may compute shard 0.
-    for shard in 0..train.sites.len().max(1) as u32 {
-        if trainers.iter().any(|it| it.may_compute(shard) && trusted(it)) {
-            trainers.retain(|it| trusted(it) || !it.may_compute(shard));
-        }
-    }
-    trainers
-}
-
-/// A new leader trusts the nodes that it hasn't heard from yet. Otherwise the first node with a
-/// heartbeat would get all shards of a round.
-fn on_healthy_node(context: &StepContext<'_>, liveness: &Liveness, row: &TaskRow) -> bool {
-    let node_id = row.get_task().get_assigned_node_id();
-    let healthy = context
-        .view
-        .nodes
-        .get(node_id)
-        .is_some_and(|node| node.get_node().status == NodeStatus::HEALTHY);
-    healthy && liveness.lost_at(context, node_id).is_some_and(|at| context.now < at)
 }
 
 fn reject(head: &RoundView, job: &JobView, shard: u32) -> Command_oneof_kind {

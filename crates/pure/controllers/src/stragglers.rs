@@ -21,7 +21,7 @@ use crate::view::{JobView, RoundView, View};
 
 /// Returns the time after which a node without heartbeats counts as unresponsive. A trainer gets at
 /// least as long.
-fn heartbeat_window(context: &StepContext<'_>) -> Millis {
+pub(crate) fn heartbeat_window(context: &StepContext<'_>) -> Millis {
     context.config.heartbeat_ms * context.config.unknown_after_heartbeats
 }
 

@@ -34,14 +34,12 @@ fn may_verify(train: &TrainSpec) -> bool {
 
 /// Whether no result was compared yet, and no verification of the round before is under way.
 fn lacks_comparison(view: &View, job: &JobView, round: u64) -> bool {
-    let counts = job.row.get_job();
     let before = job.head().filter(|head| head.row.round < round).unwrap_or(&job.before);
     let is_under_way = |held: &AssignmentRow| {
         let it = held.get_assignment();
         !held.answered && it.is_verification() && view.lease_is_open(&it.task_id, it.epoch)
     };
-    counts.compared + counts.within_tolerance + counts.mismatches == 0
-        && !before.assignments_of(0).any(is_under_way)
+    job.row.get_job().comparisons() == 0 && !before.assignments_of(0).any(is_under_way)
 }
 
 /// Returns a number from 0 to 1, uniformly distributed, from the SHA-256 of (seed, round, shard).

@@ -79,7 +79,7 @@ pub const SCALE_BLOCK_ELEMENTS: usize = 256;
 pub const REPLAYED_ROUNDS_MAX: u32 = 16;
 
 /// Bytes that a pinned shard sends to the others with each gradient.
-pub const SYNC_MESSAGE_BYTES_MAX: usize = 256;
+pub const SYNC_MESSAGE_BYTES_MAX: usize = 1024;
 
 /// The most rounds of a job. A job with this many has no limit, and ends with its script.
 pub const ROUNDS_MAX: u64 = 1_000_000_000;

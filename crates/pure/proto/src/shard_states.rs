@@ -12,6 +12,9 @@ pub struct StoredState<'a> {
     pub artifact: &'a str,
     /// The rounds that a trainer must replay from it, to get the state after the contribution.
     pub age: u32,
+    /// The shard has missed rounds since, so no replay leads from it to the contribution. `age`
+    /// then counts the rounds since the shard has returned.
+    pub is_outdated: bool,
 }
 
 impl ContributionRow {
@@ -21,6 +24,7 @@ impl ContributionRow {
         StoredState {
             artifact: &description.shard_state_artifact,
             age: description.replayed_rounds,
+            is_outdated: description.has_outdated_state,
         }
     }
 
@@ -28,7 +32,7 @@ impl ContributionRow {
     pub fn newest_state(&self) -> StoredState<'_> {
         match self.get_later_state_artifact() {
             "" => self.first_state(),
-            artifact => StoredState { artifact, age: self.later_state_age },
+            artifact => StoredState { artifact, age: self.later_state_age, is_outdated: false },
         }
     }
 
@@ -36,7 +40,7 @@ impl ContributionRow {
     pub fn state_for_other_program(&self) -> StoredState<'_> {
         match self.get_final_state_artifact() {
             "" => self.newest_state(),
-            artifact => StoredState { artifact, age: 0 },
+            artifact => StoredState { artifact, age: 0, is_outdated: false },
         }
     }
 }

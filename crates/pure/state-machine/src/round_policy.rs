@@ -16,7 +16,7 @@ pub struct RoundPolicy {
     pub rounds: u64,
     /// Contributions that close a round.
     pub quorum: u32,
-    /// Contributions that close a round after its deadline, or while the other sites are away.
+    /// Contributions that close a round after its deadline, or while the others are away.
     pub minimum: u32,
     /// How long a round waits for its quorum, in cluster time. It counts from the commit of the
     /// round's model or the last extension. 0: forever.
@@ -25,6 +25,8 @@ pub struct RoundPolicy {
     pub extensions_max: u32,
     /// After the last extension, the job fails. If false, it pauses.
     pub fails: bool,
+    /// Rounds wait only for live trainers.
+    pub is_elastic: bool,
 }
 
 /// Why the contributions of a round can depend on which trainer is faster.
@@ -37,14 +39,20 @@ impl RoundPolicy {
     pub fn from_job(job_row: &JobRow) -> Self {
         let train = job_row.get_job().get_spec().get_train();
         let quorum = if train.quorum == 0 { train.shards } else { train.quorum };
+        let default_minimum = if train.elastic { 1 } else { quorum };
         Self {
             shards: train.shards,
             rounds: if job_row.get_job().pins_shards { ROUNDS_MAX } else { train.rounds },
             quorum,
-            minimum: if train.min_contributions == 0 { quorum } else { train.min_contributions },
+            minimum: if train.min_contributions == 0 {
+                default_minimum
+            } else {
+                train.min_contributions
+            },
             deadline_ms: train.round_deadline_ms,
             extensions_max: train.extensions_max,
             fails: train.on_shortfall == FAIL,
+            is_elastic: train.elastic,
         }
     }
 
@@ -64,9 +72,12 @@ impl RoundPolicy {
 
     /// The contributions that count for `quorum` and `minimum`. Those of shards without data don't,
     /// unless every shard has answered: otherwise the fast answer of empty shards would close the
-    /// round before the gradients arrive.
+    /// round before the gradients arrive. None counts while the round needs its main shard.
     pub fn counted(&self, round: &RoundRow) -> u32 {
-        if round.accepted >= self.shards {
+        let lacks_main = round.needs_main && !round.has_main;
+        if lacks_main && !raftgrid_base::mutant::on("round_closes_without_main") {
+            0
+        } else if round.accepted >= self.shards {
             round.accepted
         } else {
             round.accepted.saturating_sub(round.without_data)
@@ -104,6 +115,10 @@ impl RoundPolicy {
     /// Checks that the contributions of a round don't depend on which trainer is faster. The error
     /// is the reason why they can.
     pub fn check_deterministic(&self) -> Result<(), Nondeterministic> {
+        if self.is_elastic {
+            let why = "the job is elastic, so its bits differ from those of a calm run";
+            return Err(Nondeterministic(why.to_owned()));
+        }
         if self.quorum < self.shards {
             return Err(Nondeterministic(format!(
                 "rounds may be sealed without all shards: quorum {} of {}",

@@ -364,6 +364,8 @@ fn train(train: keys::Train) -> TrainSpec {
     TrainSpec {
         shards: train.shards,
         trainers: train.trainers.unwrap_or(train.shards),
+        spares: train.spares,
+        elastic: train.elastic,
         rounds: train.rounds.unwrap_or(raftgrid_proto::limits::ROUNDS_MAX),
         seed: train.seed,
         verify: train.verify.unwrap_or(0.01),

@@ -126,6 +126,10 @@ pub(crate) struct Train {
     pub(crate) script: String,
     pub(crate) shards: u32,
     pub(crate) trainers: Option<u32>,
+    #[serde(default)]
+    pub(crate) spares: u32,
+    #[serde(default)]
+    pub(crate) elastic: bool,
     pub(crate) rounds: Option<u64>,
     #[serde(default)]
     pub(crate) args: Vec<String>,

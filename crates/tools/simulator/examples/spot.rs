@@ -27,10 +27,13 @@ struct Flags {
     /// Time to start a trainer
     #[structopt(long, default_value = "60000")]
     start_ms: u64,
+    /// Wait only for live trainers
+    #[structopt(long)]
+    elastic: bool,
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let Flags { trace, factor, shards, parameters, bits_per_s, step_ms, start_ms } =
+    let Flags { trace, factor, shards, parameters, bits_per_s, step_ms, start_ms, elastic } =
         Flags::from_args();
     let trace = match trace {
         Some(path) => Trace::parse(&std::fs::read_to_string(path)?).map_err(|it| it.to_string())?,
@@ -41,7 +44,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     if !(1..=TRAINERS_MAX).contains(&shards) {
         return Err(format!("{shards} shards are invalid; use --shards 1 to {TRAINERS_MAX}").into());
     }
-    let costs = Costs { shards, parameters, bits_per_s, step_ms, start_ms };
+    let costs = Costs { shards, parameters, bits_per_s, step_ms, start_ms, is_elastic: elastic };
     let Outcome { goodput, job } = replay(&trace, costs);
     let rounds = job.rounds_committed;
     println!("goodput {:.1} %: {rounds} rounds of {shards} shards", 100.0 * goodput);

@@ -99,6 +99,12 @@ pub const MUTANTS: &[Mutant] = &[
     mutant("history_ignores_quota", "a job pauses at its quota, and keeps its optional history"),
     mutant("pinned_shards_hold_slots", "two jobs with pinned shards wait for each other's slots"),
     mutant("late_state_counts_as_newest", "a state that is stored late replaces the steps since"),
+    mutant("moved_shard_keeps_process", "a process goes on although its task has another shard"),
+    mutant(
+        "returning_shard_keeps_position",
+        "a shard returns to an elastic job with its old state",
+    ),
+    mutant("round_closes_without_main", "an elastic job evaluates without its main shard"),
     mutant("watch_gap", "the controllers miss a change"),
     mutant(
         "replaced_version_read",

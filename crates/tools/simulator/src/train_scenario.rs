@@ -60,6 +60,9 @@ pub struct TrainScenario {
     pub is_unruly: bool,
     /// Its script is a loop, which ends by itself after `rounds`. The job's rounds are a limit.
     pub pins_shards: bool,
+    /// Its rounds wait only for live trainers. All shards have the same state in a round.
+    pub is_elastic: bool,
+    spares: u32,
     /// Otherwise each attempt computes other gradients.
     pub is_deterministic: bool,
     /// Its workers offer their gradients if the cluster allows it, as they do with large ones.
@@ -173,7 +176,10 @@ impl TrainScenario {
         let workers = u32::try_from(rng.between(1, 4)).unwrap_or(1);
         // At its limit, the loop of a pipeline fails.
         let may_be_cut_short = !(pins_shards && name.ends_with(STEP));
+        let is_elastic = pins_shards && !name.contains(AT_SITES) && rng.chance(500);
         Some(Self {
+            is_elastic,
+            spares: u32::from(!name.contains(AT_SITES) && rng.chance(300)),
             name: name.to_owned(),
             shards,
             rounds,
@@ -181,7 +187,7 @@ impl TrainScenario {
             pins_shards,
             sums_on_workers,
             has_states,
-            changes_arguments: rng.chance(if has_states { 600 } else { 100 }),
+            changes_arguments: rng.chance(if has_states { 600 } else { 100 }) && !is_elastic,
             has_output: rng.chance(400),
             has_quota: is_long && rng.chance(500),
             optimizer,
@@ -268,6 +274,8 @@ impl TrainScenario {
             TrainSpec { shards: self.shards, trainers: self.workers, ..TrainSpec::default() };
         train.rounds = self.rounds;
         train.seed = self.seed;
+        train.spares = self.spares;
+        train.elastic = self.is_elastic;
         train.verify = self.verify;
         train.verifies_when_idle = self.verify < 1.0 && self.seed.is_multiple_of(2);
         train.retain_rounds = self.retain_rounds;
@@ -296,6 +304,7 @@ impl TrainScenario {
 
     /// Returns the state of a shard after a step. It is 0 before the first one.
     pub fn next_state(&self, state: u64, shard: u32, attempt: Attempt) -> u64 {
+        let shard = if self.is_elastic { 0 } else { shard };
         if self.has_states { mix(state ^ attempt.arguments ^ !u64::from(shard)) } else { 0 }
     }
 
@@ -324,6 +333,11 @@ impl TrainScenario {
         })
     }
 
+    /// Returns whether the round of an elastic job waits for the main shard, as an evaluation does.
+    pub fn needs_main(&self, round: u64) -> bool {
+        self.is_elastic && round.is_multiple_of(3)
+    }
+
     /// Returns the weight of a shard's contribution.
     pub fn weight(&self, round: u64, shard: u32) -> f64 {
         1.0 + (shard_seed(self.seed, round, shard) % 64) as f64 / 10.0
@@ -345,6 +359,13 @@ impl TrainScenario {
         layout.write_concatenated(&data).expect("the data must fit the layout")
     }
 
+    /// For an elastic job, the ledger says which shards have taken part.
+    fn present_shards(&self, round: u64, attempts: &BTreeMap<(u64, u32), Attempt>) -> Vec<u32> {
+        let took_part = |shard: &u32| attempts.contains_key(&(round, *shard));
+        let is_known = self.is_elastic && (0..self.shards).any(|shard| took_part(&shard));
+        (0..self.shards).filter(|shard| !is_known || took_part(shard)).collect()
+    }
+
     /// Returns the result of a run without faults. `attempts` has the attempt of each round and
     /// shard. Fails if the scenario is invalid.
     pub fn expected(
@@ -360,7 +381,8 @@ impl TrainScenario {
         let mut expected = Expected { models: vec![sha256(&model)], ..Expected::default() };
         for round in 0..self.rounds {
             let rule = RoundRule::from_proto(&self.optimizer, &combine, round)?;
-            let mut sum = Aggregator::with_rule(&model, state.as_deref(), &shards, rule)?;
+            let present = self.present_shards(round, attempts);
+            let mut sum = Aggregator::with_rule(&model, state.as_deref(), &present, rule)?;
             let mut digests = Vec::new();
             let mut shard_bytes = 0;
             for (shard, own) in shards.iter().zip(&mut shard_states) {
@@ -369,8 +391,10 @@ impl TrainScenario {
                     self.gradient(&model, (round, *shard), *own, attempt, Payload::Correct);
                 *own = self.next_state(*own, *shard, attempt);
                 shard_bytes = gradient.len() + size_of_val(own);
-                sum.add(*shard, self.weight(round, *shard), &gradient)?;
-                digests.push(sha256(&gradient));
+                if present.contains(shard) {
+                    sum.add(*shard, self.weight(round, *shard), &gradient)?;
+                    digests.push(sha256(&gradient));
+                }
             }
             let next = sum.finish()?;
             // The update is about as large as a gradient.

@@ -7,9 +7,10 @@
 //! takes updates from the slice ports of the others. The trainer of a pinned shard ends by itself.
 
 mod output;
+mod pinned_shard;
 mod shard_state;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use protobuf::Message;
@@ -84,11 +85,15 @@ pub struct Trainer {
     attempt: Attempt,
     shard_state: ShardState,
     held_state: Option<Box<HeldState>>,
+    /// The states before each round since the shard has returned to an elastic job.
+    returned_states: BTreeMap<u64, u64>,
     rng: Rng,
     stage: Stage,
     steps: VecDeque<ShardStep>,
     /// Its step only says which state and model its script ends with.
     has_job_ended: bool,
+    /// With pinned shards: the round and the shard of its newest step.
+    last_step: Option<(u64, u32)>,
     model: Option<(u64, Vec<u8>)>,
     /// The optimizer's state for `model`.
     state: Option<Vec<u8>>,
@@ -140,6 +145,7 @@ impl Trainer {
             attempt: Attempt { epoch: lease.epoch, arguments },
             shard_state: ShardState::default(),
             held_state: None,
+            returned_states: BTreeMap::new(),
             holder: scenario.sums_on_workers.then(|| ports.open(scenario.shards, fault)),
             ports,
             unsliced_version: 0,
@@ -150,6 +156,7 @@ impl Trainer {
             stage: Stage::Init,
             steps: VecDeque::new(),
             has_job_ended: false,
+            last_step: None,
             model: None,
             state: None,
             part: ModelPart::PART_MODEL,
@@ -178,6 +185,9 @@ impl Trainer {
     }
 
     fn end_step(&mut self) {
+        if self.verifies() {
+            self.exit = Some(Exit::default());
+        }
         self.steps.pop_front();
         self.has_job_ended = false;
         self.shard_state = ShardState::default();
@@ -343,7 +353,8 @@ impl Trainer {
             description: GradientDescription {
                 weight_bits: push.weight.to_bits(),
                 metrics_json: format!("{{\"loss\":{}}}", push.shard),
-                rows: Some(rows_of(push.round, push.shard)).into(),
+                rows: (!self.scenario.is_elastic).then(|| rows_of(push.round, push.shard)).into(),
+                needs_main: self.scenario.needs_main(push.round),
                 shard_state_artifact: push.state_artifact.clone(),
                 replayed_rounds: push.replayed_rounds,
                 ..GradientDescription::default()
@@ -358,7 +369,7 @@ impl Trainer {
     fn compute(&mut self, step: &ShardStep, checks: &mut Checks) {
         checks.training.attempts.insert(self.attempt.epoch, self.attempt);
         let cursor = step.get_rows().first;
-        if cursor != rows_of(step.round, step.shard).first {
+        if cursor != rows_of(step.round, step.shard).first && !self.scenario.is_elastic {
             let round = step.round;
             let shard = step.shard;
             let job = &self.scenario.name;
@@ -425,10 +436,13 @@ impl Trainer {
             Some(Response::NextShards(Ok(answer))) => {
                 self.steps = answer.steps.iter().cloned().collect();
                 self.holder.iter().for_each(|(holder, _)| holder.note_steps(answer));
-                if let Some(step) = answer.step_after_end.as_ref() {
+                self.check_runs_forward(answer, checks);
+                if answer.must_restart {
+                    self.exit = Some(Exit::default());
+                } else if let Some(step) = answer.step_after_end.as_ref() {
                     self.has_job_ended = true;
                     self.steps.push_back(step.clone());
-                } else if answer.finished {
+                } else if answer.finished && !self.verifies() {
                     self.end_training(answer);
                 }
             }

@@ -253,8 +253,10 @@ impl TaskApi {
                 let response = retry_until_fenced(&caller, &api.parts.table, || {
                     control_plane.next_shards(&request)
                 })?;
-                note_steps(&caller.task, &response);
-                api.states.note_steps(&caller.task, &response);
+                if !request.awaits_pace {
+                    note_steps(&caller.task, &response);
+                    api.states.note_steps(&caller.task, &response);
+                }
                 Ok(response)
             });
             let sent = match answer {
@@ -436,7 +438,9 @@ fn lease_of(caller: &Result<Caller, RpcStatus>) -> Option<LeaseId> {
 /// Call it before the process gets these steps.
 fn note_steps(task: &TaskContext, response: &NextShardsResponse) {
     let steps = response.steps.iter().chain(response.step_after_end.as_ref());
-    for step in steps.flat_map(|step| step.replay.iter().chain([step])) {
+    for step in
+        steps.flat_map(|step| step.get_donor().replay.iter().chain(&step.replay).chain([step]))
+    {
         task.remember_model(step.get_round(), step.get_model_digest());
     }
     if let Some(holder) = &task.holder {

@@ -144,7 +144,8 @@ impl StateService {
             keeper.dismiss();
         }
         let Some(first) = response.steps.first() else { return };
-        let held = response.steps.iter().filter(|step| step.has_state_holder());
+        let sources = response.steps.iter().map(|step| step.donor.as_ref().unwrap_or(step));
+        let held = sources.filter(|step| step.has_state_holder());
         let holders = held.map(|it| (it.get_held_state().epoch, it.get_state_holder().clone()));
         *task.state_holders.lock() = holders.collect();
         if let Some(keeper) = keeper {

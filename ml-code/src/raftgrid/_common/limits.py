@@ -135,3 +135,11 @@ CRASHES_MAX = 3
 """A call fails when its process has ended so many times."""
 UNFIT_NODES_MAX = 8
 """A pool starts no further runners when they have failed on so many nodes."""
+STATE_DOWNLOADS_MAX = 3
+"""A newer state may replace the one that a trainer downloads."""
+GRACE_S_MIN = 0.5
+GRACE_SHARE = 0.1
+"""A slow trainer of an elastic job finishes its step if the rest takes at most this share of the
+time so far, or at most `GRACE_S_MIN`."""
+COUNTERS_BYTES_MAX = 700
+"""The part of a sync's message for the numbers that a slow trainer needs to skip ahead."""

@@ -42,7 +42,7 @@ FINDING_NONDETERMINISTIC: FindingKind
 FINDING_UNDECIDED: FindingKind
 
 class TrainSpec(_message.Message):
-    __slots__ = ("shards", "trainers", "rounds", "quorum", "seed", "verify", "platform", "openblas_coretype", "retain_rounds", "initial_model", "optimizer", "combine", "norm_limit", "private", "processes", "origin", "keep_bytes", "tolerance", "sites", "min_contributions", "round_deadline_ms", "extensions_max", "on_shortfall", "verifies_when_idle")
+    __slots__ = ("shards", "trainers", "rounds", "quorum", "seed", "verify", "platform", "openblas_coretype", "retain_rounds", "initial_model", "optimizer", "combine", "norm_limit", "private", "processes", "origin", "keep_bytes", "tolerance", "sites", "min_contributions", "round_deadline_ms", "extensions_max", "on_shortfall", "verifies_when_idle", "spares", "elastic")
     SHARDS_FIELD_NUMBER: _ClassVar[int]
     TRAINERS_FIELD_NUMBER: _ClassVar[int]
     ROUNDS_FIELD_NUMBER: _ClassVar[int]
@@ -67,6 +67,8 @@ class TrainSpec(_message.Message):
     EXTENSIONS_MAX_FIELD_NUMBER: _ClassVar[int]
     ON_SHORTFALL_FIELD_NUMBER: _ClassVar[int]
     VERIFIES_WHEN_IDLE_FIELD_NUMBER: _ClassVar[int]
+    SPARES_FIELD_NUMBER: _ClassVar[int]
+    ELASTIC_FIELD_NUMBER: _ClassVar[int]
     shards: int
     trainers: int
     rounds: int
@@ -91,7 +93,9 @@ class TrainSpec(_message.Message):
     extensions_max: int
     on_shortfall: str
     verifies_when_idle: bool
-    def __init__(self, shards: _Optional[int] = ..., trainers: _Optional[int] = ..., rounds: _Optional[int] = ..., quorum: _Optional[int] = ..., seed: _Optional[int] = ..., verify: _Optional[float] = ..., platform: _Optional[str] = ..., openblas_coretype: _Optional[str] = ..., retain_rounds: _Optional[int] = ..., initial_model: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., norm_limit: _Optional[float] = ..., private: bool = ..., processes: _Optional[int] = ..., origin: _Optional[str] = ..., keep_bytes: _Optional[int] = ..., tolerance: _Optional[float] = ..., sites: _Optional[_Iterable[str]] = ..., min_contributions: _Optional[int] = ..., round_deadline_ms: _Optional[int] = ..., extensions_max: _Optional[int] = ..., on_shortfall: _Optional[str] = ..., verifies_when_idle: bool = ...) -> None: ...
+    spares: int
+    elastic: bool
+    def __init__(self, shards: _Optional[int] = ..., trainers: _Optional[int] = ..., rounds: _Optional[int] = ..., quorum: _Optional[int] = ..., seed: _Optional[int] = ..., verify: _Optional[float] = ..., platform: _Optional[str] = ..., openblas_coretype: _Optional[str] = ..., retain_rounds: _Optional[int] = ..., initial_model: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., norm_limit: _Optional[float] = ..., private: bool = ..., processes: _Optional[int] = ..., origin: _Optional[str] = ..., keep_bytes: _Optional[int] = ..., tolerance: _Optional[float] = ..., sites: _Optional[_Iterable[str]] = ..., min_contributions: _Optional[int] = ..., round_deadline_ms: _Optional[int] = ..., extensions_max: _Optional[int] = ..., on_shortfall: _Optional[str] = ..., verifies_when_idle: bool = ..., spares: _Optional[int] = ..., elastic: bool = ...) -> None: ...
 
 class JobSpec(_message.Message):
     __slots__ = ("name", "type", "task_data", "task", "train", "bundle_digest", "gang", "dag", "array", "sweep", "min_at_sites")
@@ -162,7 +166,7 @@ class SweepParameter(_message.Message):
     def __init__(self, name: _Optional[str] = ..., values: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Job(_message.Message):
-    __slots__ = ("job_id", "spec", "phase", "reason", "created_at_ms", "finished_at_ms", "rounds_committed", "model_version", "model_digest", "model_artifact", "optimizer_state_artifact", "optimizer", "result_json", "metrics_json", "accepted", "duplicates", "stale", "rejected", "mismatches", "compared", "task_ids", "revision", "ledger_hash", "has_model", "principal", "gang_generation", "gang_user_failures", "gang_infrastructure_failures", "elements", "combine", "quarantined_nodes", "rounds_by_deadline", "extensions", "last_round_times", "total_round_times", "stopped", "lineage", "first_round", "kept_rounds", "within_tolerance", "largest_distance", "skipped", "pins", "rounds_by_absence", "outputs", "faulty_nodes", "waiting_task", "status", "pins_shards", "nondeterministic_operation", "platform_difference", "goodput")
+    __slots__ = ("job_id", "spec", "phase", "reason", "created_at_ms", "finished_at_ms", "rounds_committed", "model_version", "model_digest", "model_artifact", "optimizer_state_artifact", "optimizer", "result_json", "metrics_json", "accepted", "duplicates", "stale", "rejected", "mismatches", "compared", "task_ids", "revision", "ledger_hash", "has_model", "principal", "gang_generation", "gang_user_failures", "gang_infrastructure_failures", "elements", "combine", "quarantined_nodes", "rounds_by_deadline", "extensions", "last_round_times", "total_round_times", "stopped", "lineage", "first_round", "kept_rounds", "within_tolerance", "largest_distance", "skipped", "pins", "rounds_by_absence", "outputs", "faulty_nodes", "waiting_task", "status", "pins_shards", "nondeterministic_operation", "platform_difference", "goodput", "roles")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     SPEC_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
@@ -215,6 +219,7 @@ class Job(_message.Message):
     NONDETERMINISTIC_OPERATION_FIELD_NUMBER: _ClassVar[int]
     PLATFORM_DIFFERENCE_FIELD_NUMBER: _ClassVar[int]
     GOODPUT_FIELD_NUMBER: _ClassVar[int]
+    ROLES_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     spec: JobSpec
     phase: JobPhase
@@ -267,7 +272,8 @@ class Job(_message.Message):
     nondeterministic_operation: str
     platform_difference: str
     goodput: Goodput
-    def __init__(self, job_id: _Optional[str] = ..., spec: _Optional[_Union[JobSpec, _Mapping]] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., reason: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., model_artifact: _Optional[str] = ..., optimizer_state_artifact: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., result_json: _Optional[str] = ..., metrics_json: _Optional[str] = ..., accepted: _Optional[int] = ..., duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., task_ids: _Optional[_Iterable[str]] = ..., revision: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., has_model: bool = ..., principal: _Optional[str] = ..., gang_generation: _Optional[int] = ..., gang_user_failures: _Optional[int] = ..., gang_infrastructure_failures: _Optional[int] = ..., elements: _Optional[_Union[ElementCounts, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., quarantined_nodes: _Optional[_Iterable[str]] = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ..., last_round_times: _Optional[_Union[RoundTimes, _Mapping]] = ..., total_round_times: _Optional[_Union[RoundTimes, _Mapping]] = ..., stopped: bool = ..., lineage: _Optional[_Iterable[str]] = ..., first_round: _Optional[int] = ..., kept_rounds: _Optional[_Iterable[int]] = ..., within_tolerance: _Optional[int] = ..., largest_distance: _Optional[float] = ..., skipped: _Optional[int] = ..., pins: _Optional[_Iterable[_Union[_types_pb2.Label, _Mapping]]] = ..., rounds_by_absence: _Optional[int] = ..., outputs: _Optional[_Iterable[str]] = ..., faulty_nodes: _Optional[_Iterable[str]] = ..., waiting_task: _Optional[str] = ..., status: _Optional[str] = ..., pins_shards: bool = ..., nondeterministic_operation: _Optional[str] = ..., platform_difference: _Optional[str] = ..., goodput: _Optional[_Union[Goodput, _Mapping]] = ...) -> None: ...
+    roles: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, job_id: _Optional[str] = ..., spec: _Optional[_Union[JobSpec, _Mapping]] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., reason: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., model_artifact: _Optional[str] = ..., optimizer_state_artifact: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., result_json: _Optional[str] = ..., metrics_json: _Optional[str] = ..., accepted: _Optional[int] = ..., duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., task_ids: _Optional[_Iterable[str]] = ..., revision: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., has_model: bool = ..., principal: _Optional[str] = ..., gang_generation: _Optional[int] = ..., gang_user_failures: _Optional[int] = ..., gang_infrastructure_failures: _Optional[int] = ..., elements: _Optional[_Union[ElementCounts, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., quarantined_nodes: _Optional[_Iterable[str]] = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ..., last_round_times: _Optional[_Union[RoundTimes, _Mapping]] = ..., total_round_times: _Optional[_Union[RoundTimes, _Mapping]] = ..., stopped: bool = ..., lineage: _Optional[_Iterable[str]] = ..., first_round: _Optional[int] = ..., kept_rounds: _Optional[_Iterable[int]] = ..., within_tolerance: _Optional[int] = ..., largest_distance: _Optional[float] = ..., skipped: _Optional[int] = ..., pins: _Optional[_Iterable[_Union[_types_pb2.Label, _Mapping]]] = ..., rounds_by_absence: _Optional[int] = ..., outputs: _Optional[_Iterable[str]] = ..., faulty_nodes: _Optional[_Iterable[str]] = ..., waiting_task: _Optional[str] = ..., status: _Optional[str] = ..., pins_shards: bool = ..., nondeterministic_operation: _Optional[str] = ..., platform_difference: _Optional[str] = ..., goodput: _Optional[_Union[Goodput, _Mapping]] = ..., roles: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class RoundTimes(_message.Message):
     __slots__ = ("computing_ms", "sending_ms", "waiting_ms", "summing_ms", "storing_ms")
@@ -450,6 +456,22 @@ class StopJobRequest(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., request_id: _Optional[str] = ...) -> None: ...
 
 class StopJobResponse(_message.Message):
+    __slots__ = ("job",)
+    JOB_FIELD_NUMBER: _ClassVar[int]
+    job: Job
+    def __init__(self, job: _Optional[_Union[Job, _Mapping]] = ...) -> None: ...
+
+class ScaleJobRequest(_message.Message):
+    __slots__ = ("job_id", "request_id", "trainers")
+    JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    TRAINERS_FIELD_NUMBER: _ClassVar[int]
+    job_id: str
+    request_id: str
+    trainers: int
+    def __init__(self, job_id: _Optional[str] = ..., request_id: _Optional[str] = ..., trainers: _Optional[int] = ...) -> None: ...
+
+class ScaleJobResponse(_message.Message):
     __slots__ = ("job",)
     JOB_FIELD_NUMBER: _ClassVar[int]
     job: Job
@@ -770,7 +792,7 @@ class LedgerRound(_message.Message):
     def __init__(self, round: _Optional[int] = ..., job_id: _Optional[str] = ..., job_created_at_ms: _Optional[int] = ..., input_model_digest: _Optional[bytes] = ..., input_optimizer_state_digest: _Optional[bytes] = ..., bundle_digest: _Optional[bytes] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[LedgerEntry, _Mapping]]] = ..., expected: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., chain_hash: _Optional[bytes] = ...) -> None: ...
 
 class LedgerEntry(_message.Message):
-    __slots__ = ("shard", "node_id", "digest", "weight_bits", "rows", "loss", "norm")
+    __slots__ = ("shard", "node_id", "digest", "weight_bits", "rows", "loss", "norm", "batches")
     SHARD_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
@@ -778,6 +800,7 @@ class LedgerEntry(_message.Message):
     ROWS_FIELD_NUMBER: _ClassVar[int]
     LOSS_FIELD_NUMBER: _ClassVar[int]
     NORM_FIELD_NUMBER: _ClassVar[int]
+    BATCHES_FIELD_NUMBER: _ClassVar[int]
     shard: int
     node_id: str
     digest: bytes
@@ -785,7 +808,8 @@ class LedgerEntry(_message.Message):
     rows: _types_pb2.RowSpan
     loss: str
     norm: float
-    def __init__(self, shard: _Optional[int] = ..., node_id: _Optional[str] = ..., digest: _Optional[bytes] = ..., weight_bits: _Optional[int] = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., loss: _Optional[str] = ..., norm: _Optional[float] = ...) -> None: ...
+    batches: _types_pb2.BatchSpan
+    def __init__(self, shard: _Optional[int] = ..., node_id: _Optional[str] = ..., digest: _Optional[bytes] = ..., weight_bits: _Optional[int] = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., loss: _Optional[str] = ..., norm: _Optional[float] = ..., batches: _Optional[_Union[_types_pb2.BatchSpan, _Mapping]] = ...) -> None: ...
 
 class RowAudit(_message.Message):
     __slots__ = ("total", "epochs", "fault")

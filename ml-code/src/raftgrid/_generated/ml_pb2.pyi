@@ -77,7 +77,7 @@ class ModelChunk(_message.Message):
     def __init__(self, chunk_id: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., version: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., optimizer: _Optional[_Union[Optimizer, _Mapping]] = ..., model_digest: _Optional[bytes] = ..., model_blake3: _Optional[bytes] = ...) -> None: ...
 
 class GradientChunk(_message.Message):
-    __slots__ = ("job_id", "worker_id", "data", "round", "shard", "task_id", "lease_epoch", "offset", "crc32c", "total_bytes", "digest", "weight", "metrics_json", "shard_state_artifact", "platform_fingerprint", "no_data", "rows", "replayed_rounds", "compute_ms", "offered_digest", "holder", "sync_message", "sketch", "skipped", "repeated_ms", "state_holder", "is_final_state")
+    __slots__ = ("job_id", "worker_id", "data", "round", "shard", "task_id", "lease_epoch", "offset", "crc32c", "total_bytes", "digest", "weight", "metrics_json", "shard_state_artifact", "platform_fingerprint", "no_data", "rows", "replayed_rounds", "compute_ms", "offered_digest", "holder", "sync_message", "sketch", "skipped", "repeated_ms", "state_holder", "is_final_state", "batches", "needs_main")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     WORKER_ID_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
@@ -105,6 +105,8 @@ class GradientChunk(_message.Message):
     REPEATED_MS_FIELD_NUMBER: _ClassVar[int]
     STATE_HOLDER_FIELD_NUMBER: _ClassVar[int]
     IS_FINAL_STATE_FIELD_NUMBER: _ClassVar[int]
+    BATCHES_FIELD_NUMBER: _ClassVar[int]
+    NEEDS_MAIN_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     worker_id: str
     data: bytes
@@ -132,7 +134,9 @@ class GradientChunk(_message.Message):
     repeated_ms: int
     state_holder: SlicePort
     is_final_state: bool
-    def __init__(self, job_id: _Optional[str] = ..., worker_id: _Optional[str] = ..., data: _Optional[bytes] = ..., round: _Optional[int] = ..., shard: _Optional[int] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., weight: _Optional[float] = ..., metrics_json: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ..., no_data: bool = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., replayed_rounds: _Optional[int] = ..., compute_ms: _Optional[int] = ..., offered_digest: _Optional[bytes] = ..., holder: _Optional[_Union[SlicePort, _Mapping]] = ..., sync_message: _Optional[bytes] = ..., sketch: _Optional[bytes] = ..., skipped: bool = ..., repeated_ms: _Optional[int] = ..., state_holder: _Optional[_Union[SlicePort, _Mapping]] = ..., is_final_state: bool = ...) -> None: ...
+    batches: _types_pb2.BatchSpan
+    needs_main: bool
+    def __init__(self, job_id: _Optional[str] = ..., worker_id: _Optional[str] = ..., data: _Optional[bytes] = ..., round: _Optional[int] = ..., shard: _Optional[int] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., weight: _Optional[float] = ..., metrics_json: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ..., no_data: bool = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., replayed_rounds: _Optional[int] = ..., compute_ms: _Optional[int] = ..., offered_digest: _Optional[bytes] = ..., holder: _Optional[_Union[SlicePort, _Mapping]] = ..., sync_message: _Optional[bytes] = ..., sketch: _Optional[bytes] = ..., skipped: bool = ..., repeated_ms: _Optional[int] = ..., state_holder: _Optional[_Union[SlicePort, _Mapping]] = ..., is_final_state: bool = ..., batches: _Optional[_Union[_types_pb2.BatchSpan, _Mapping]] = ..., needs_main: bool = ...) -> None: ...
 
 class SlicePort(_message.Message):
     __slots__ = ("address", "certificate", "token")
@@ -257,7 +261,7 @@ class InitModelChunk(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., optimizer: _Optional[_Union[Optimizer, _Mapping]] = ..., platform_fingerprint: _Optional[bytes] = ..., combine: _Optional[_Union[Combine, _Mapping]] = ..., pins_shards: bool = ..., offered_digest: _Optional[bytes] = ...) -> None: ...
 
 class ShardStep(_message.Message):
-    __slots__ = ("round", "shard", "num_shards", "seed", "model_digest", "shard_state_artifact", "rows", "previous_digest", "previous_round", "replay", "gradient_digest", "sync_messages", "has_moved", "has_same_program", "held_state", "state_holder")
+    __slots__ = ("round", "shard", "num_shards", "seed", "model_digest", "shard_state_artifact", "rows", "previous_digest", "previous_round", "replay", "gradient_digest", "sync_messages", "has_moved", "has_same_program", "held_state", "state_holder", "donor", "early_updates", "is_elastic")
     ROUND_FIELD_NUMBER: _ClassVar[int]
     SHARD_FIELD_NUMBER: _ClassVar[int]
     NUM_SHARDS_FIELD_NUMBER: _ClassVar[int]
@@ -274,6 +278,9 @@ class ShardStep(_message.Message):
     HAS_SAME_PROGRAM_FIELD_NUMBER: _ClassVar[int]
     HELD_STATE_FIELD_NUMBER: _ClassVar[int]
     STATE_HOLDER_FIELD_NUMBER: _ClassVar[int]
+    DONOR_FIELD_NUMBER: _ClassVar[int]
+    EARLY_UPDATES_FIELD_NUMBER: _ClassVar[int]
+    IS_ELASTIC_FIELD_NUMBER: _ClassVar[int]
     round: int
     shard: int
     num_shards: int
@@ -290,7 +297,10 @@ class ShardStep(_message.Message):
     has_same_program: bool
     held_state: StateId
     state_holder: SlicePort
-    def __init__(self, round: _Optional[int] = ..., shard: _Optional[int] = ..., num_shards: _Optional[int] = ..., seed: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., previous_digest: _Optional[bytes] = ..., previous_round: _Optional[int] = ..., replay: _Optional[_Iterable[_Union[ShardStep, _Mapping]]] = ..., gradient_digest: _Optional[bytes] = ..., sync_messages: _Optional[_Iterable[bytes]] = ..., has_moved: bool = ..., has_same_program: bool = ..., held_state: _Optional[_Union[StateId, _Mapping]] = ..., state_holder: _Optional[_Union[SlicePort, _Mapping]] = ...) -> None: ...
+    donor: ShardStep
+    early_updates: int
+    is_elastic: bool
+    def __init__(self, round: _Optional[int] = ..., shard: _Optional[int] = ..., num_shards: _Optional[int] = ..., seed: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., previous_digest: _Optional[bytes] = ..., previous_round: _Optional[int] = ..., replay: _Optional[_Iterable[_Union[ShardStep, _Mapping]]] = ..., gradient_digest: _Optional[bytes] = ..., sync_messages: _Optional[_Iterable[bytes]] = ..., has_moved: bool = ..., has_same_program: bool = ..., held_state: _Optional[_Union[StateId, _Mapping]] = ..., state_holder: _Optional[_Union[SlicePort, _Mapping]] = ..., donor: _Optional[_Union[ShardStep, _Mapping]] = ..., early_updates: _Optional[int] = ..., is_elastic: bool = ...) -> None: ...
 
 class StateId(_message.Message):
     __slots__ = ("shard", "next_round", "digest", "epoch")
@@ -323,20 +333,24 @@ class StateChunk(_message.Message):
     def __init__(self, total_bytes: _Optional[int] = ..., data: _Optional[bytes] = ..., is_expected: bool = ...) -> None: ...
 
 class NextShardsRequest(_message.Message):
-    __slots__ = ("job_id", "task_id", "lease_epoch", "wait_ms", "stop", "problem")
+    __slots__ = ("job_id", "task_id", "lease_epoch", "wait_ms", "stop", "problem", "awaits_pace", "round")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     LEASE_EPOCH_FIELD_NUMBER: _ClassVar[int]
     WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     STOP_FIELD_NUMBER: _ClassVar[int]
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    AWAITS_PACE_FIELD_NUMBER: _ClassVar[int]
+    ROUND_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     task_id: str
     lease_epoch: int
     wait_ms: int
     stop: bool
     problem: ScriptProblem
-    def __init__(self, job_id: _Optional[str] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., wait_ms: _Optional[int] = ..., stop: bool = ..., problem: _Optional[_Union[ScriptProblem, _Mapping]] = ...) -> None: ...
+    awaits_pace: bool
+    round: int
+    def __init__(self, job_id: _Optional[str] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., wait_ms: _Optional[int] = ..., stop: bool = ..., problem: _Optional[_Union[ScriptProblem, _Mapping]] = ..., awaits_pace: bool = ..., round: _Optional[int] = ...) -> None: ...
 
 class ScriptProblem(_message.Message):
     __slots__ = ("refusal", "nondeterministic_operation")
@@ -347,7 +361,7 @@ class ScriptProblem(_message.Message):
     def __init__(self, refusal: _Optional[str] = ..., nondeterministic_operation: _Optional[str] = ...) -> None: ...
 
 class NextShardsResponse(_message.Message):
-    __slots__ = ("steps", "finished", "phase", "rounds", "rounds_committed", "model_version", "has_model", "may_offer", "step_after_end", "pins_shards")
+    __slots__ = ("steps", "finished", "phase", "rounds", "rounds_committed", "model_version", "has_model", "may_offer", "step_after_end", "pins_shards", "must_restart", "pace")
     STEPS_FIELD_NUMBER: _ClassVar[int]
     FINISHED_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
@@ -358,6 +372,8 @@ class NextShardsResponse(_message.Message):
     MAY_OFFER_FIELD_NUMBER: _ClassVar[int]
     STEP_AFTER_END_FIELD_NUMBER: _ClassVar[int]
     PINS_SHARDS_FIELD_NUMBER: _ClassVar[int]
+    MUST_RESTART_FIELD_NUMBER: _ClassVar[int]
+    PACE_FIELD_NUMBER: _ClassVar[int]
     steps: _containers.RepeatedCompositeFieldContainer[ShardStep]
     finished: bool
     phase: str
@@ -368,4 +384,6 @@ class NextShardsResponse(_message.Message):
     may_offer: bool
     step_after_end: ShardStep
     pins_shards: bool
-    def __init__(self, steps: _Optional[_Iterable[_Union[ShardStep, _Mapping]]] = ..., finished: bool = ..., phase: _Optional[str] = ..., rounds: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., has_model: bool = ..., may_offer: bool = ..., step_after_end: _Optional[_Union[ShardStep, _Mapping]] = ..., pins_shards: bool = ...) -> None: ...
+    must_restart: bool
+    pace: bytes
+    def __init__(self, steps: _Optional[_Iterable[_Union[ShardStep, _Mapping]]] = ..., finished: bool = ..., phase: _Optional[str] = ..., rounds: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., has_model: bool = ..., may_offer: bool = ..., step_after_end: _Optional[_Union[ShardStep, _Mapping]] = ..., pins_shards: bool = ..., must_restart: bool = ..., pace: _Optional[bytes] = ...) -> None: ...

@@ -577,3 +577,17 @@ class RowSpan(_message.Message):
     first: int
     count: int
     def __init__(self, total: _Optional[int] = ..., first: _Optional[int] = ..., count: _Optional[int] = ...) -> None: ...
+
+class BatchSpan(_message.Message):
+    __slots__ = ("loop_name", "first", "used", "skipped", "batch_size")
+    LOOP_NAME_FIELD_NUMBER: _ClassVar[int]
+    FIRST_FIELD_NUMBER: _ClassVar[int]
+    USED_FIELD_NUMBER: _ClassVar[int]
+    SKIPPED_FIELD_NUMBER: _ClassVar[int]
+    BATCH_SIZE_FIELD_NUMBER: _ClassVar[int]
+    loop_name: str
+    first: int
+    used: int
+    skipped: int
+    batch_size: int
+    def __init__(self, loop_name: _Optional[str] = ..., first: _Optional[int] = ..., used: _Optional[int] = ..., skipped: _Optional[int] = ..., batch_size: _Optional[int] = ...) -> None: ...

@@ -98,7 +98,7 @@ SCALE_BLOCK_ELEMENTS = 256
 REPLAYED_ROUNDS_MAX = 16
 """A trainer replays at most this many rounds to restore the state of a shard."""
 
-SYNC_MESSAGE_BYTES_MAX = 256
+SYNC_MESSAGE_BYTES_MAX = 1024
 """Bytes that a pinned shard sends to the others with each gradient."""
 
 ROUNDS_MAX = 1_000_000_000

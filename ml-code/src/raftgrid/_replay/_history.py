@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import struct
 import tarfile
 import tempfile
 from pathlib import Path
@@ -12,7 +13,7 @@ from .._client import artifacts
 from .._client.control_plane import Client
 from .._common.services import Service
 from .._generated import artifact_pb2, job_pb2
-from .._trainer.backend import JobInfo, StepInfo
+from .._trainer.backend import JobInfo, StepInfo, with_closing_messages
 from .._trainer.data_rows import RowSpan
 from .._trainer.replay_backend import STATE_FILE, model_file
 from ..errors import NotFound, Refused
@@ -129,10 +130,18 @@ class History:
                 model_version=step.round,
                 rows=RowSpan(step.rows.total, step.rows.first),
                 sync_messages=tuple(step.sync_messages),
+                is_elastic=train.elastic,
+                early_updates=self._early_updates(step.round),
             )
             for step in self.kept.steps
         )
-        return [first._replace(shard_state_artifact=self.kept.shard_state_artifact), *others]
+        first = first._replace(shard_state_artifact=self.kept.shard_state_artifact)
+        return with_closing_messages([first, *others])
+
+    def _early_updates(self, round: int) -> int:
+        entry = self.entry(round)
+        (weight,) = struct.unpack("<d", entry.weight_bits.to_bytes(8, "little"))
+        return int(weight) if entry.batches.skipped else 0
 
     def download_steps(self, folder: Path) -> None:
         """Gets all models now, because a running job deletes them while its user debugs."""

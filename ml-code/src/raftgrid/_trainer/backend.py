@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 from dataclasses import dataclass, field
-from typing import Any, Dict, NamedTuple, Optional, Protocol, Tuple
+from typing import Any, Dict, List, NamedTuple, Optional, Protocol, Sequence, Tuple
 
 from .._aggregation.round_rule import RoundRule
 from .._tensors.tensor_file import Buffer, File
@@ -104,7 +104,7 @@ class StepInfo(NamedTuple):
     replay: Tuple["StepInfo", ...] = ()
     """The shard's steps since its state was stored, the oldest first."""
     gradient_digest: bytes = b""
-    """For a step of `replay`: SHA-256 of its accepted gradient."""
+    """For a replay or a verification: SHA-256 of its accepted gradient."""
     sync_messages: Tuple[bytes, ...] = ()
     """With pinned shards: the message of each shard in the round before."""
     is_after_end: bool = False
@@ -115,6 +115,15 @@ class StepInfo(NamedTuple):
     """The job's code and arguments are still those of that gradient."""
     held_state: Optional[StateId] = None
     """If a worker still holds this state, it replaces `replay`."""
+    must_restart: bool = False
+    """This is no step: the process must end, and a new one starts in its place."""
+    is_elastic: bool = False
+    donor: Optional["StepInfo"] = None
+    """The shard has missed rounds. This names the state of another one, and the rounds since."""
+    early_updates: int = 0
+    """Of a committed step: the trainer has pushed it early, after so many updates. 0: it hasn't."""
+    closing_messages: Tuple[bytes, ...] = ()
+    """Of a committed step: the `sync_messages` of the next one, if they are known."""
 
     @property
     def stored_round(self) -> int:
@@ -125,6 +134,13 @@ class StepInfo(NamedTuple):
         return f"Step(round={self.round}, shard={self.shard}/{self.num_shards})"
 
 
+def with_closing_messages(steps: Sequence[StepInfo]) -> List[StepInfo]:
+    """steps: of consecutive rounds; at least one."""
+    pairs = zip(steps, steps[1:])
+    closed = [step._replace(closing_messages=later.sync_messages) for step, later in pairs]
+    return [*closed, steps[-1]]
+
+
 class StoredState(NamedTuple):
     """How another trainer gets the state of a shard after a step."""
 
@@ -132,6 +148,17 @@ class StoredState(NamedTuple):
     """A state. "": the empty one."""
     replayed_rounds: int = 0
     """It must then replay the shard's steps of this many rounds."""
+
+
+class BatchSpan(NamedTuple):
+    """The part of its data that a shard of an elastic job has passed in one round."""
+
+    loop_name: str
+    """Empty if it counts the updates of the whole training."""
+    first: int
+    used: int
+    skipped: int = 0
+    batch_size: int = 0
 
 
 class GradientInfo(NamedTuple):
@@ -148,6 +175,9 @@ class GradientInfo(NamedTuple):
     sync_message: bytes = b""
     repeated_s: float = 0.0
     """The time of restores, and of steps that didn't count, since the last gradient."""
+    batches: Optional[BatchSpan] = None
+    needs_main: bool = False
+    """In an elastic job: the round must wait for the main shard."""
 
 
 class Backend(Protocol):
@@ -196,6 +226,10 @@ class Backend(Protocol):
 
     def is_assigned(self, step: StepInfo) -> bool:
         """Returns whether the job still needs this step from this process."""
+
+    def await_pace(self, round: int) -> bytes:
+        """Waits until half of the trainers of an elastic job have pushed, and returns the message
+        of one of them. It is empty if the round ends before. Any thread can call it."""
 
     def push(self, step: StepInfo, file: File, gradient: GradientInfo) -> PushResult:
         """Sends a gradient. Doesn't use `file` after it returns."""

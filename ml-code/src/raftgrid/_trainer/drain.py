@@ -5,9 +5,10 @@ from __future__ import annotations
 import logging
 import os
 import signal
+import sys
 import threading
 from types import FrameType
-from typing import Any, Callable, Optional
+from typing import Any, Callable, NoReturn, Optional
 
 from ..errors import RaftgridError
 
@@ -86,3 +87,13 @@ class Drain:
         finally:
             if ends_process:
                 os._exit(128 + signal.SIGTERM)
+
+
+def exit_quietly() -> NoReturn:
+    """Ends the process without an error. An exception would run the script's handlers, which may
+    save or upload a model."""
+    try:
+        sys.stdout.flush()
+        sys.stderr.flush()
+    finally:
+        os._exit(0)

@@ -98,6 +98,9 @@ class FolderBackend(SoleTrainer):
             sync_messages=tuple(each.info.sync_message for each in before),
         )
 
+    def await_pace(self, round: int) -> bytes:
+        return b""
+
     def push(self, step: StepInfo, file: File, gradient: GradientInfo) -> PushResult:
         folder = self._folder
         if folder.get("kill", step.round, step.shard):

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import fcntl
 import os
-import sys
 import threading
 import time
 from pathlib import Path
@@ -18,6 +17,7 @@ from .._aggregation.round_rule import RoundRule
 from .._tensors.tensor_file import File
 from ..errors import RaftgridError
 from .backend import GradientInfo, JobInfo, Outcome, PushResult, StepInfo
+from .drain import exit_quietly
 from .fingerprint import platform_fingerprint
 from .job_folder import REFUSAL, JobFolder
 from .replay_viewer import VIEWER, View
@@ -93,12 +93,12 @@ class ReplayBackend(SoleTrainer):
     def _end(self) -> NoReturn:
         """The other ranks end first. They would take the end of rank 0 for a failure."""
         fcntl.lockf(self._ranks_lock, fcntl.LOCK_EX)
-        _exit()
+        exit_quietly()
 
     def _end_with_rank_0(self) -> None:
         while not (self._folder.path / RESULT).exists():
             time.sleep(_POLL_S)
-        _exit()
+        exit_quietly()
 
     def get_model(self, version: Optional[int], digest: bytes) -> Tuple[int, bytes]:
         wanted = self._next.round if version is None else version
@@ -151,12 +151,3 @@ class ReplayBackend(SoleTrainer):
 
     def close(self) -> None:
         return None
-
-
-def _exit() -> NoReturn:
-    """An exception would run the script's handlers, which may save or upload a model."""
-    try:
-        sys.stdout.flush()
-        sys.stderr.flush()
-    finally:
-        os._exit(0)

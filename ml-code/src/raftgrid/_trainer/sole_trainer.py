@@ -34,3 +34,6 @@ class SoleTrainer:
 
     def is_assigned(self, step: StepInfo) -> bool:
         return True
+
+    def await_pace(self, round: int) -> bytes:
+        return b""

@@ -192,6 +192,8 @@ class WorkerdBackend:
                     "only a job whose first model came from raftgrid.Run can use it, and it must: "
                     "submit a new job, without initial_model"
                 )
+            if response.must_restart:
+                return StepInfo(0, 0, 0, 0, 0, must_restart=True)
             if response.HasField("step_after_end"):
                 return _step_info(response.step_after_end)._replace(is_after_end=True)
             self._steps.extend(_step_info(step) for step in response.steps)
@@ -345,6 +347,13 @@ class WorkerdBackend:
         steps = self._ask_for_steps(0).steps
         return any((each.round, each.shard) == (step.round, step.shard) for each in steps)
 
+    def await_pace(self, round: int) -> bytes:
+        while True:
+            response = self._ask_for_steps(NEXT_SHARDS_WAIT_MS, awaits_pace=True, round=round)
+            if response.pace or response.finished:
+                return response.pace
+            time.sleep(RETRY_FIRST_S)  # workerd may answer without waiting
+
     def name_final_state(self, step: StepInfo, artifact: str) -> None:
         if step.previous_digest:
             self._send_again(
@@ -403,7 +412,10 @@ class WorkerdBackend:
             sketch=gradient.sketch,
             sync_message=gradient.sync_message,
             skipped=gradient.is_skipped,
+            needs_main=gradient.needs_main,
         )
+        if gradient.batches is not None:
+            first["batches"] = types_pb2.BatchSpan(**gradient.batches._asdict())
         if (rows := gradient.rows) is not None:
             first["rows"] = types_pb2.RowSpan(
                 total=rows.total,
@@ -639,6 +651,9 @@ def _step_info(step: ml_pb2.ShardStep) -> StepInfo:
         has_moved=step.has_moved,
         has_same_program=step.has_same_program,
         held_state=_state_id(step.held_state) if step.HasField("held_state") else None,
+        is_elastic=step.is_elastic,
+        donor=_step_info(step.donor) if step.HasField("donor") else None,
+        early_updates=step.early_updates,
     )
 
 

@@ -164,6 +164,14 @@ class JobHandle:
             JOBS, "Stop", job_pb2.StopJobRequest(job_id=self.name, request_id=request_id())
         )
 
+    def scale(self, trainers: int) -> None:
+        """Sets the number of trainers of an elastic job, or of one with `job.rounds()`. Raises
+        Refused for other jobs, and for more trainers than shards."""
+        request = job_pb2.ScaleJobRequest(
+            job_id=self.name, request_id=request_id(), trainers=trainers
+        )
+        self._connection.call(JOBS, "Scale", request)
+
     def delete(self) -> None:
         """Deletes a job that has ended, with its logs and models. Artifacts with a name stay."""
         self._connection.call(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from typing import Any, Dict, Iterator, Mapping, Optional
 
 from .._trainer.replay_viewer import VIEWER
@@ -45,8 +46,7 @@ class Cursor:
     def _fetch(self) -> Any:
         if self.fetched in self._marks:
             _generators.restore(self._marks[self.fetched], self._generators)
-        else:
-            self._marks[self.fetched] = _generators.capture(self._generators)
+        self._marks[self.fetched] = _generators.capture(self._generators)
         if self.fetched > _MARKS_KEPT:
             self._marks.pop(self.fetched - _MARKS_KEPT, None)
         if self._batches is None:
@@ -66,17 +66,21 @@ class Cursor:
         upcoming = {self.fetched: _generators.capture(self._generators)} if with_next else {}
         return {**upcoming, **self._marks}
 
+    def skip_to(self, position: int) -> None:
+        """Drops the batches before a position, or all that are left."""
+        with contextlib.suppress(StopIteration):
+            while self.fetched < position:
+                self._fetch()
+
     def seek(self, position: int, marks: Mapping[int, _generators.States]) -> None:
         """Drops so many batches. Raises ScriptRefused if the loader has fewer."""
         self._marks = dict(marks)
-        try:
-            while self.fetched < position:
-                self._fetch()
-        except StopIteration:
+        self.skip_to(position)
+        if self.fetched < position:
             raise ScriptRefused(
                 f"the stored state is at batch {position}, but the loader ends after "
                 f"{self.fetched}: give it the same data at each start of the script"
-            ) from None
+            )
 
 
 def start_persistent_workers(loader: Any) -> None:

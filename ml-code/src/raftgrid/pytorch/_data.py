@@ -27,15 +27,16 @@ class Rows(Dataset):
     A script that reads them in order may need consecutive rows, as for a hidden state. Any other
     gets every S-th row, because a data set like an `ImageFolder` is sorted by class.
 
+    total: the shards share so many of the first rows.
     consecutive: None lets `arrange` decide, unless the script has read all rows or `indices` by
         then. It may have made weights or labels that belong to these rows.
     """
 
     def __init__(
-        self, dataset: Any, shard: int, num_shards: int, consecutive: Optional[bool]
+        self, dataset: Any, total: int, shard: int, num_shards: int, consecutive: Optional[bool]
     ) -> None:
         self.dataset = dataset
-        self._rows = partial(_rows, len(dataset), shard, num_shards)
+        self._rows = partial(_rows, total, shard, num_shards)
         self._chosen = consecutive
         self._is_consecutive = isinstance(dataset, (list, tuple))
         self._is_arranged = False
@@ -76,14 +77,18 @@ class Rows(Dataset):
 class Stream(IterableDataset):
     """Every S-th row of a stream. Each shard reads all of it."""
 
-    def __init__(self, dataset: Any, shard: int, num_shards: int) -> None:
+    def __init__(self, dataset: Any, shard: int, num_shards: int, is_even: bool) -> None:
         self.dataset = dataset
+        self._is_even = is_even
         self._shard = shard
         self._num_shards = num_shards
         self._first_row = torch.tensor(math.nan, dtype=torch.float64, device="cpu").share_memory_()
         """A loader's worker may write it."""
 
     def __iter__(self) -> Iterator[Any]:
+        if self._is_even:
+            groups = zip(*[self._all_rows()] * self._num_shards)
+            return (group[self._shard] for group in groups)
         return itertools.islice(self._all_rows(), self._shard, None, self._num_shards)
 
     def _all_rows(self) -> Iterator[Any]:
@@ -105,16 +110,28 @@ class Stream(IterableDataset):
             self.dataset.set_epoch(epoch)
 
 
-def split(data: Any, shard: int, num_shards: int, consecutive: Optional[bool] = None) -> Any:
-    """See `Run.shard_of`."""
+def split(
+    data: Any,
+    shard: int,
+    num_shards: int,
+    consecutive: Optional[bool] = None,
+    is_even: bool = False,
+) -> Any:
+    """See `Run.shard_of`. is_even: leave out the `surplus`."""
     if num_shards == 1:
         return data
     if is_stream(data):
-        return Stream(data, shard, num_shards)
+        return Stream(data, shard, num_shards, is_even)
+    total = len(data) - (surplus(data, num_shards) if is_even else 0)
     if isinstance(data, (torch.Tensor, np.ndarray, range, str)):
-        rows = _rows(len(data), shard, num_shards, consecutive is not False)
+        rows = _rows(total, shard, num_shards, consecutive is not False)
         return data[rows.start : rows.stop : rows.step]
-    return Rows(data, shard, num_shards, consecutive)
+    return Rows(data, total, shard, num_shards, consecutive)
+
+
+def surplus(data: Any, num_shards: int) -> int:
+    """Returns how many rows are left when all shards have equally many. For a stream, it is 0."""
+    return 0 if is_stream(data) or len(data) < num_shards else len(data) % num_shards
 
 
 def arrange_for(loader: Any) -> None:

@@ -19,6 +19,10 @@ class Declared:
         self.tensors: List[Any] = []
         self.optimizers: List[Any] = []
         self.generators: Dict[str, Any] = {}
+        self.first_generators: _generators.States = {}
+        """Their states when they were declared."""
+        self.schedulers: Dict[str, Any] = {}
+        """And the script's other objects with a state, except optimizers."""
         self.values = Values()
         self._stateful: Dict[str, Any] = {}
         self._settings: Dict[str, _settings.Settings] = {}
@@ -31,11 +35,14 @@ class Declared:
             self.tensors.append(value)
         elif isinstance(value, _generators.KINDS):
             self.generators[name] = value
+            self.first_generators[name] = _generators.state_of(value)
         elif hasattr(value, "state_dict") and hasattr(value, "load_state_dict"):
             self._stateful[name] = value
             if isinstance(value, torch.optim.Optimizer):
                 self.optimizers.append(value)
                 self._settings[name] = _settings.of_optimizer(value)
+            elif name != _generators.LOADERS:
+                self.schedulers[name] = value
         elif isinstance(value, (list, tuple)) and value:
             for number, item in enumerate(value):
                 self.add(f"{name}_{number}", item)

@@ -110,6 +110,15 @@ class Output:
                     yield str(path.relative_to(self.root)), _version(path)
 
 
+def overlay(lower: Snapshot, upper: Snapshot) -> Snapshot:
+    """Joins two results of `Output.save`. If both have a file, that of `upper` stays."""
+    below = _parts.unpack(lower)
+    above = _parts.unpack(upper)
+    for table in (_TIMES, _LINKS):
+        above[table] = _parts.of_json(_parts.to_json(below[table]) | _parts.to_json(above[table]))
+    return _parts.pack(below | above)
+
+
 def _version(path: Path) -> _Version:
     status = path.stat()
     return _Version(status.st_mtime_ns, status.st_size, status.st_ino)

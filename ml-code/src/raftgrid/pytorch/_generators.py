@@ -11,12 +11,15 @@ import torch
 from .._tensors import gpu_copies
 
 States = Dict[str, Any]
+"""By the names of their generators. A whole number is a seed."""
+LOADERS = "generators of loaders"
+"""The name under which a loop declares `OfLoaders`."""
 KINDS = (torch.Generator, np.random.Generator, np.random.RandomState, random.Random)
 
 
 def capture(own: Mapping[str, Any]) -> States:
     """Returns the states of the global generators, and of those in `own`."""
-    states = {name: _get(generator) for name, generator in _with_globals(own).items()}
+    states = {name: state_of(generator) for name, generator in _with_globals(own).items()}
     if kind := gpu_copies.gpu_kind():
         gpu = torch.get_device_module(kind)
         # Reading the state would start a GPU that the script doesn't use.
@@ -32,8 +35,11 @@ def restore(states: States, own: Mapping[str, Any]) -> None:
         if name in states:
             _set(generator, states[name])
     kind = gpu_copies.gpu_kind()
-    if f"global {kind}" in states:
-        torch.get_device_module(kind).set_rng_state(states[f"global {kind}"])
+    state = states.get(f"global {kind}")
+    if isinstance(state, int):
+        torch.get_device_module(kind).manual_seed(state)
+    elif state is not None:
+        torch.get_device_module(kind).set_rng_state(state)
 
 
 def unwrapped(loader: Any) -> Any:
@@ -71,7 +77,7 @@ class OfLoaders:
             self._attached[name] = generator
 
     def state_dict(self) -> States:
-        own = {name: (_seed_of(each), _get(each)) for name, each in self._attached.items()}
+        own = {name: (_seed_of(each), state_of(each)) for name, each in self._attached.items()}
         return {**self._pending, **own}
 
     def load_state_dict(self, states: States) -> None:
@@ -91,16 +97,27 @@ def _with_globals(own: Mapping[str, Any]) -> Dict[str, Any]:
     }
 
 
-def _get(generator: Any) -> Any:
+def state_of(generator: Any) -> Any:
     if isinstance(generator, np.random.Generator):
         return generator.bit_generator.state
     return generator.getstate() if hasattr(generator, "getstate") else generator.get_state()
 
 
 def _set(generator: Any, state: Any) -> None:
-    if isinstance(generator, np.random.Generator):
+    if isinstance(state, int):
+        _seed(generator, state)
+    elif isinstance(generator, np.random.Generator):
         generator.bit_generator.state = state
     elif hasattr(generator, "setstate"):
         generator.setstate(state)
     else:
         generator.set_state(state)
+
+
+def _seed(generator: Any, seed: int) -> None:
+    if isinstance(generator, np.random.Generator):
+        generator.bit_generator.state = type(generator.bit_generator)(seed).state
+    elif isinstance(generator, torch.Generator):
+        generator.manual_seed(seed)
+    else:
+        generator.seed(seed)

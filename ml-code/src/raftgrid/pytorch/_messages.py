@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 import json
-from typing import Iterator, NamedTuple, Optional, Sequence
+from typing import Any, Dict, Iterator, List, NamedTuple, Optional, Sequence
 
 from ..errors import ScriptRefused
 from . import _data
@@ -39,6 +39,13 @@ class Message(NamedTuple):
     """Names the epoch of `Run.epochs` that the shard is in."""
     first_row: Optional[float] = None
     """A checksum of the row with which the current pass over a stream began."""
+    shard: int = 0
+    position: int = 0
+    """In an elastic job: the batches of the pass that the shard has behind it after this sync."""
+    counters: Optional[Dict[str, Any]] = None
+    """What a slow shard needs to skip to that position. None: it can't."""
+    is_early: bool = False
+    """The shard has skipped batches."""
 
     def encode(self) -> bytes:
         return json.dumps([self.kind.name, *self[1:]]).encode()
@@ -49,6 +56,28 @@ class Message(NamedTuple):
         return cls(Kind[kind], *fields)
 
 
+def decode_all(messages: Sequence[bytes]) -> List[Message]:
+    return list(map(Message.decode, messages))
+
+
+def of_shard(messages: Sequence[Message], shard: int) -> Optional[Message]:
+    """Returns None if the shard has missed the round."""
+    return next((each for each in messages if each.shard == shard), None)
+
+
+def check_kind(round: int, shard: int, own: Kind, messages: Sequence[Message]) -> None:
+    """Raises ScriptRefused if a new process ends a committed round in another way."""
+    accepted = of_shard(messages, shard)
+    kinds = [accepted.kind] if accepted else [each.kind for each in messages]
+    if own not in kinds:
+        lengths = "" if accepted else "give all shards the same number of batches, "
+        raise ScriptRefused(
+            f"round {round} ended with {kinds[0].value}, but after a restart it ends with "
+            f"{own.value}: {lengths}keep counters in run.state, use run.position in the place of "
+            "enumerate, and let no sync depend on the time"
+        )
+
+
 def must_wait(own: Kind, messages: Sequence[Message]) -> bool:
     """Returns whether a shard joins the next round without updates."""
     return any(_BARRIERS.get(other.kind, 0) < _BARRIERS.get(own, 0) for other in messages)
@@ -57,7 +86,8 @@ def must_wait(own: Kind, messages: Sequence[Message]) -> bool:
 def check(messages: Sequence[Message]) -> None:
     """Raises ScriptRefused if the shards of a round don't belong together."""
     main = messages[0]
-    for shard, other in enumerate(messages):
+    for other in messages:
+        shard = other.shard
         if (main.kind is Kind.MEAN) != (other.kind is Kind.MEAN):
             raise ScriptRefused(
                 f"shard {shard} is at {other.kind.value}, but shard 0 is at {main.kind.value}: "
@@ -69,7 +99,7 @@ def check(messages: Sequence[Message]) -> None:
                 "and a plain loop for an evaluation"
             )
         if not _data.are_equal(main.data, other.data):
-            raise different_data(f"shard {shard} has another data set than shard 0")
+            raise different_data(f"shard {shard} has another data set than shard {main.shard}")
 
 
 def warnings(messages: Sequence[Message]) -> Iterator[str]:
@@ -84,6 +114,11 @@ def warnings(messages: Sequence[Message]) -> Iterator[str]:
         yield (
             "the updates of a round seem to have changed no weight: "
             "check that the script trains the model that it has passed to raftgrid"
+        )
+    if len({each.position for each in messages}) > 1:
+        yield (
+            "the shards of this elastic job sync at different positions: give all the same number "
+            "of batches, keep counters in run.state, and use run.position in the place of enumerate"
         )
     rows = [[each.first_row] for each in messages if each.first_row is not None]
     if not all(_data.are_equal(rows[0], row) for row in rows):

@@ -11,29 +11,38 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import sys
 import zlib
 from collections import deque
 from dataclasses import dataclass
-from typing import Callable, List, Optional, Tuple
+from typing import Callable, List, NamedTuple, Optional
 
 from .._common.limits import NEGLIGIBLE_WEIGHT
 from .._generated import exit_code
 from .._tensors.tensor_file import File, Params
-from .._trainer.backend import GradientInfo, Outcome, StepInfo, StoredState
-from .._trainer.drain import Drain
+from .._trainer.backend import BatchSpan, GradientInfo, Outcome, StepInfo, StoredState
+from .._trainer.drain import Drain, exit_quietly
 from .._trainer.replay_backend import ReplayBackend
 from .._trainer.snapshot import Snapshot
 from .._trainer.trainer import Trainer
 from ..errors import ScriptRefused
-from . import _background, _messages
+from . import _background, _messages, _start
 from ._journal import Journal
-from ._messages import Message
+from ._messages import Kind, Message
+from ._pace import Pace
 from ._parts import Parts
 from ._stopwatch import Stopwatch
-from ._uploads import Uploads
+from ._uploads import Uploads, follows_evaluation
 from ._weights import Contribution, Weights
 
 _log = logging.getLogger("raftgrid")
+
+
+class Report(NamedTuple):
+    """What only the ledger learns about a step."""
+
+    metrics_json: str = "{}"
+    batches: Optional[BatchSpan] = None
 
 
 @dataclass
@@ -55,18 +64,27 @@ class Rounds:
         self._trainer = trainer
         self._backend = trainer.backend
         self._island = trainer.island
-        assigned = self._island.from_first(self._next_step)
+        start = self._island.from_first(lambda: _start.find(self._backend))
+        assigned = start.steps[-1]
+        _obey_restart(assigned)
+        self.shard = assigned.shard
+        self.is_elastic = assigned.is_elastic
         self.stopwatch = Stopwatch()
         self._delayed: Optional[_Sync] = None
+        self._pace = Pace(self._backend)
         self._uploads = Uploads(self._backend, assigned)
-        self.journal, replay = self._island.from_first(lambda: self._download(assigned))
-        self._steps = deque([*replay, assigned])
+        if start.held and self._island.rank == 0:
+            self._uploads.offer(assigned, start.held)
+        self.journal = start.journal
+        self.outdated_state = start.outdated
+        """If it isn't None, the journal has the state of a donor."""
+        self._steps = deque(start.steps)
         """The current step, and the later ones that the job has reached."""
         self.round = self.journal.round
         """It is before the current step while the script passes the rounds of its journal."""
-        self.is_same_script = assigned.has_same_program or self.is_replay
+        self.is_same_script = (assigned.donor or assigned).has_same_program or self.is_replay
         """Otherwise the first state is that of a script which the user may have changed."""
-        self._is_own_state = assigned.has_same_program
+        self._is_own_state = assigned.has_same_program and not assigned.donor
         self._final_artifact = ""
         """The state behind the script's loop, until the next update."""
         Drain(self._hand_over).watch()
@@ -78,14 +96,50 @@ class Rounds:
     @property
     def is_replay(self) -> bool:
         """Whether the job has committed the round that the script computes."""
-        return self.round + (self._delayed is not None) < self._steps[-1].round
+        last = self._steps[-1]
+        return bool(last.gradient_digest) or self.state_round < last.round
+
+    @property
+    def state_round(self) -> int:
+        """The round that the script computes. During a delay, that is the next one."""
+        return self.round + (self._delayed is not None)
+
+    @property
+    def follows_evaluation(self) -> bool:
+        """See `_uploads.follows_evaluation`."""
+        return self._delayed is None and follows_evaluation(self._step)
 
     @property
     def has_state(self) -> bool:
         """Whether a new process could begin in the current round."""
         if self._delayed is not None:
             return self._delayed.next_state is not None
+        if self.round < self._step.round:
+            return True
         return self.journal.round == self.round and self._is_own_state and bool(self.journal.state)
+
+    def pace(self, updates: int, every: int) -> Optional[Message]:
+        """Call it after an update in an elastic job, outside of a delay. If the step ends here, it
+        returns a message with the position at which the next one begins."""
+        step = self._step
+        if self.round < step.round:
+            closing = self.journal.messages[self.round - self.journal.round]
+        else:
+            closing = _messages.decode_all(step.closing_messages)
+        own = _messages.of_shard(closing, self.shard)
+        if own is not None:
+            return own if own.is_early and own.updates == updates else None
+        if closing:
+            return closing[0]  # the shard has missed this round, so no update counts
+        if updates == step.early_updates:
+            # The process ends with this replay, so any later position will do.
+            return Message(Kind.STEPS, position=sys.maxsize, counters={})
+        if self.is_replay or step.is_after_end:
+            return None
+        elapsed_s = self.stopwatch.elapsed_s
+        return self._island.from_first(
+            lambda: self._pace.if_late(step.round, updates / every, elapsed_s)
+        )
 
     def load_model(self) -> None:
         """Copies the model of the current round into the script's modules."""
@@ -126,16 +180,16 @@ class Rounds:
             self._final_artifact = self._backend.put_state(file, self._step.shard)
             self._backend.name_final_state(self._step, self._final_artifact)
 
-    def sync(self, own: Message, metrics_json: str) -> Optional[List[Message]]:
+    def sync(self, own: Message, report: Report) -> Optional[List[Message]]:
         """Ends the round, and loads the next model. Returns the messages of all shards, or None if
         the job has ended without this sync. Raises ScriptRefused."""
         has_changed = False
-        while messages := self._receive(self._send(own, metrics_json)):
+        while messages := self._receive(self._send(own, report)):
             has_changed |= any(each.updates for each in messages)
             if not _messages.must_wait(own.kind, messages):
                 break
             own = own._replace(updates=0)
-            metrics_json = "{}"
+            report = Report()
         if messages is None:
             self._hand_over()
         if has_changed or messages is None:
@@ -154,12 +208,12 @@ class Rounds:
             with self.stopwatch.paused():
                 self._model(self.round)
 
-    def begin_sync(self, own: Message, metrics_json: str) -> None:
+    def begin_sync(self, own: Message, report: Report) -> None:
         """Ends the round without waiting for the next model. Call `merge` before the next sync."""
         self._final_artifact = ""
         # `gridctl job replay` ends its process inside of the last push.
         overlaps = not isinstance(self._backend, ReplayBackend)
-        self._delayed = self._send(own, metrics_json, overlaps)
+        self._delayed = self._send(own, report, overlaps)
 
     def merge(self, has_updates: bool) -> Optional[List[Message]]:
         """Waits for the next model, and merges the script's own with it. Returns what `sync` does,
@@ -190,20 +244,24 @@ class Rounds:
                 return error
         return None
 
-    def _send(self, own: Message, metrics_json: str, overlaps: bool = False) -> _Sync:
+    def _send(self, own: Message, report: Report, overlaps: bool = False) -> _Sync:
         sync = _Sync(own)
         step = self._step
         if self.round < step.round or step.is_after_end:
             return sync
-        if step.gradient_digest:
+        if self.is_replay:
             self.stopwatch.count_as_repeated()
+            if not step.gradient_digest:  # the shard has missed this round
+                return sync
         compute_s = self.stopwatch.take_step_s()
         with self.stopwatch.paused():
             result = self.weights.contribution(step) if own.updates else self.weights.unchanged()
             if step.gradient_digest:
                 self._island.from_first(lambda: self._compare(result))
+                if len(self._steps) == 1:
+                    exit_quietly()  # the process was only there to verify
             elif self._island.rank == 0:
-                info = self._describe(result, own, metrics_json, compute_s)
+                info = self._describe(result, own, report, compute_s)
                 sync.next_step = self._start_push(result.file, info, overlaps)
         return sync
 
@@ -214,15 +272,9 @@ class Rounds:
                 self._advance(sync)
             if self.round == self._step.round:
                 return None
-            self.journal.messages.append(list(map(Message.decode, self._step.sync_messages)))
+            self.journal.messages.append(_messages.decode_all(self._step.sync_messages))
         messages = self.journal.messages[self.round - self.journal.round]
-        accepted = messages[self._step.shard].kind
-        if accepted is not own.kind:
-            raise ScriptRefused(
-                f"round {self.round} ended with {accepted.value}, but after a restart it ends with "
-                f"{own.kind.value}: keep counters in run.state, use run.position in the place of "
-                "enumerate, and let no sync depend on the time"
-            )
+        _messages.check_kind(self.round, self.shard, own.kind, messages)
         self.round += 1
         _messages.check(messages)
         return messages
@@ -232,10 +284,11 @@ class Rounds:
             assert sync.next_step is not None
             return sync.next_step()
 
-        if not self._step.gradient_digest:
+        if len(self._steps) == 1:
             with self.stopwatch.paused():
                 self._steps.append(self._island.from_first(wait))
         self._steps.popleft()
+        _obey_restart(self._step)
 
     def _compare(self, result: Contribution) -> None:
         step = self._step
@@ -247,25 +300,29 @@ class Rounds:
                 raise SystemExit(exit_code.CANCELLED)
 
     def _describe(
-        self, result: Contribution, own: Message, metrics_json: str, compute_s: float
+        self, result: Contribution, own: Message, report: Report, compute_s: float
     ) -> GradientInfo:
         step = self._step
         # Even float64 keeps its bits with a weight of 1.
         weight = own.updates if step.num_shards > 1 else min(own.updates, 1)
         change = zlib.crc32(result.sketch) if any(result.sketch) else 0
-        state = self._uploads.for_gradient(step)
+        is_evaluation = step.is_elastic and own.kind is not Kind.STEPS
+        needs_main = is_evaluation or follows_evaluation(step)
+        state = self._uploads.for_gradient(step, needs_main)
         if state is None:
             file = self.journal.file_with_rounds(self._model)
             state = StoredState(self._backend.put_state(file, step.shard), 1)
         return GradientInfo(
             weight or NEGLIGIBLE_WEIGHT,
-            metrics_json,
+            report.metrics_json,
             state,
             rows=None,
             compute_s=compute_s,
             sketch=result.sketch,
-            sync_message=own._replace(change=change).encode(),
+            sync_message=own._replace(change=change, shard=step.shard).encode(),
             repeated_s=self.stopwatch.take_repeated_s(),
+            batches=report.batches,
+            needs_main=needs_main,
         )
 
     def _start_push(self, file: File, info: GradientInfo, overlaps: bool) -> Callable[[], StepInfo]:
@@ -276,7 +333,8 @@ class Rounds:
 
         def push_and_fetch() -> StepInfo:
             step = self._push(copy, info)
-            self._trainer.model(step.model_version, step.model_digest)
+            if not step.must_restart:
+                self._trainer.model(step.model_version, step.model_digest)
             return step
 
         return _background.start(push_and_fetch)
@@ -285,28 +343,12 @@ class Rounds:
         """Returns the next step."""
         step = self._step
         # A trainer gets its step again if the leader has withdrawn the gradient.
-        while step.round == self.round and not step.is_after_end:
+        while step.round == self.round and not (step.is_after_end or step.must_restart):
             pushed = self._backend.push(step, file, info)
             if pushed.outcome is Outcome.REJECTED:
                 raise ScriptRefused(f"round {step.round} was rejected: {pushed.reason}")
-            step = self._next_step()
+            step = _start.next_step(self._backend)
         return step
-
-    def _next_step(self) -> StepInfo:
-        step = self._backend.next_step()
-        if step is None:
-            raise SystemExit(exit_code.CANCELLED)
-        return step
-
-    def _download(self, step: StepInfo) -> Tuple[Journal, Tuple[StepInfo, ...]]:
-        """Returns the newest state before a step, and the steps between them."""
-        if step.held_state and (held := self._backend.get_held_state(step.held_state)):
-            self._uploads.offer(step, held)
-            return Journal.from_file(step.round, held), ()
-        if not step.shard_state_artifact:
-            return Journal(step.stored_round, {}), step.replay
-        file = self._backend.get_state(step.shard_state_artifact, step.shard)
-        return Journal.from_file(step.stored_round, file), step.replay
 
     def _model(self, version: int) -> Params:
         digest = self._step.model_digest if version == self._step.round else b""
@@ -319,3 +361,9 @@ class Rounds:
         self._uploads.finish(self._step.round)
         if not self._backend.is_paused():
             self._backend.wait_for_offers()
+
+
+def _obey_restart(step: StepInfo) -> None:
+    if step.must_restart:
+        _log.warning("raftgrid: the job restarts this trainer; gridctl task describe says why")
+        exit_quietly()

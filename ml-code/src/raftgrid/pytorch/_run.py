@@ -6,8 +6,11 @@ from dataclasses import dataclass, field
 from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Tuple, TypeVar
 
 from .._common.limits import EMPTY_LOOPS_MAX
+from .._trainer.backend import BatchSpan
 from ..optimizer import Optimizer
-from . import _data, _generators, _own_resume
+from . import _data, _generators, _messages, _own_resume
+from ._adoption import Adoption
+from ._counters import Counters, Numbers
 from ._cursor import Cursor, start_persistent_workers
 from ._messages import Kind, Message
 from ._parts import Parts
@@ -116,13 +119,16 @@ class Run(Shard):
         self._end_of_loop: Optional[Dict[str, Any]] = None
         """The place at which a loop has run to its end, until the next one begins."""
         self._loops_after_end = 0
+        self._pass = BatchSpan("", 0, 0)
+        """The batches that the newest loop has used."""
+        self._counters = Counters(self._declared)
         self._has_stepped = False
         """In the current batch."""
         self._has_unsynced_batches = False
         self._has_skipped_epochs = False
         self._own_resume: Optional[_own_resume.OwnResume] = None
         self._loader_generators = _generators.OfLoaders()
-        self._declared.add("generators of loaders", self._loader_generators)
+        self._declared.add(_generators.LOADERS, self._loader_generators)
         self._watch(self._declared.optimizers)
         if not self._is_in_job:
             return
@@ -289,6 +295,9 @@ class Run(Shard):
         self._check_loader(loader)
         cursor = Cursor(loader, self._declared.generators)
         self._loader_generators.attach(loop[-1], loader)
+        batch_size = getattr(_generators.unwrapped(loader), "batch_size", None)
+        self._pass = BatchSpan(_name(loop), 0, 0, 0, batch_size if type(batch_size) is int else 0)
+        self._synced_position = 0
         if self._has_skipped_epochs:
             self._has_skipped_epochs = False
             start_persistent_workers(loader)
@@ -314,12 +323,15 @@ class Run(Shard):
             state = None
             if self._needs_state() and cursor.fetched != length:
                 state = self._capture(self._place(loop, cursor), with_model=not has_synced)
+            if self._is_elastic and not self._updates:
+                self._counters.mark()
             try:
                 batch = next(cursor)
             except StopIteration:
                 return
             self._pending_state = state
             self.position = cursor.fetched - 1
+            self._pass = self._pass._replace(used=cursor.fetched)
             self._has_stepped = False
             self._has_unsynced_batches = True
             yield batch
@@ -332,9 +344,41 @@ class Run(Shard):
             if not self._declared.optimizers:
                 self._updates += 1
             self._merge_if_due()
-            has_synced = self._updates >= self._every and cursor.fetched != length
-            if has_synced:
-                self._sync(Kind.STEPS)
+            has_synced = cursor.fetched != length and self._sync_if_due(cursor)
+
+    def _sync_if_due(self, cursor: Cursor) -> bool:
+        """Call it between two batches. Returns whether it has synced."""
+        if self._updates >= self._every:
+            self._sync(Kind.STEPS, counters=self._changed_counters())
+            return True
+        pace = self._pace()
+        if pace is None or pace.counters is None or pace.position <= cursor.fetched:
+            return False
+        self._warn_once(
+            "this trainer is behind the others, so it skips batches: "
+            "count them with run.position or in run.state, and not with enumerate"
+        )
+        self._sync(Kind.STEPS, pace.position - cursor.fetched, pace.counters)
+        cursor.skip_to(pace.position)
+        self._counters.load(pace.counters)
+        return True
+
+    def _pace(self) -> Optional[Message]:
+        has_updated = self._updates > 0 and (self._has_stepped or not self._declared.optimizers)
+        if self._rounds is None or not self._is_elastic or not has_updated or self._awaits_merge:
+            return None
+        return self._rounds.pace(self._updates, self._every)
+
+    def _changed_counters(self) -> Optional[Numbers]:
+        if not self._is_elastic:
+            return None
+        counters = self._counters.changed()
+        if counters is None:
+            self._warn_once(
+                "rounds wait for slow trainers, because each step changes too many numbers "
+                "of schedulers and of run.state"
+            )
+        return counters
 
     def _keep_pending_state(self) -> None:
         if self._pending_state is not None:
@@ -356,14 +400,18 @@ class Run(Shard):
             self._has_stepped = True
             self._updates += 1
 
-    def _sync(self, kind: Kind) -> None:
+    def _sync(self, kind: Kind, skipped: int = 0, counters: Optional[Numbers] = None) -> None:
         # A batch can change the model without an optimizer, as that of a batch norm does.
         has_no_update = self._has_unsynced_batches and not self._updates
         self._updates += has_no_update
         self._has_unsynced_batches = False
         self._has_stepped = False
-        messages = self._average(kind, epoch=self._scopes[-1].path)
-        has_changed = len(messages) > 1 and bool(messages[self.shard].change)
+        first = self._synced_position
+        used = max(self._pass.used - first, 0)
+        span = self._pass._replace(first=first, used=used, skipped=skipped)
+        messages = self._average(kind, span, epoch=self._scopes[-1].path, counters=counters)
+        own = _messages.of_shard(messages, self.shard)
+        has_changed = len(messages) > 1 and own is not None and bool(own.change)
         if has_no_update and has_changed and self._declared.optimizers:
             self._warn_once(
                 "the weights change without a step of the given optimizers, so `every` doesn't "
@@ -400,6 +448,14 @@ class Run(Shard):
             "first number": cursor.first_number if cursor else None,
         }
 
+    def _adopt_place(self, adoption: Adoption, place: Dict[str, Any], own: Dict[str, Any]) -> None:
+        is_same_pass = own.get("path") == place["path"]
+        place["marks"] = adoption.marks(place["marks"], own["marks"] if is_same_pass else {})
+        known = {scope["path"]: scope["generators"] for scope in own.get("scopes", ())}
+        for scope in place["scopes"]:
+            path = scope["path"]
+            scope["generators"] = known.get(path) or adoption.reseeded(scope["generators"], path)
+
     def _stored_scope(self, depth: int) -> _Scope:
         assert self._target is not None
         if depth >= len(self._target["scopes"]):
@@ -411,6 +467,14 @@ class Run(Shard):
             "the script has other loops than its stored state: "
             "call run.epochs and run.batches in the same order at each start"
         )
+
+
+def _name(loop: _Path) -> str:
+    """Names a loop over batches for the audit."""
+    epochs = ".".join(map(str, loop[1:-1:2]))
+    if not epochs:
+        return f"pass {loop[0]}"
+    return f"epoch {epochs}" + (f", pass {loop[-1]}" if loop[-1] else "")
 
 
 def _length(loader: Any) -> Optional[int]:

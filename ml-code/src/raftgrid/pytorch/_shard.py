@@ -12,18 +12,20 @@ from typing import Any, Dict, Iterator, List, Mapping, NoReturn, Optional, Seque
 
 import torch
 
+from .._trainer.backend import BatchSpan
 from .._trainer.replay_backend import ReplayBackend
 from .._trainer.replay_viewer import VIEWER
 from .._trainer.reports import metrics_json
 from .._trainer.trainer import Trainer
 from ..errors import ScriptRefused, TensorFileError
 from ..job import connect
-from . import _data, _first_data, _generators, _messages, _parts
+from . import _adoption, _data, _first_data, _generators, _messages, _parts
+from ._adoption import Adoption
 from ._declared import Declared
-from ._files import Output
+from ._files import Output, overlay
 from ._messages import Kind, Message
 from ._parts import Parts
-from ._rounds import Rounds
+from ._rounds import Report, Rounds
 from ._weights import Averaging, Weights
 
 EVERY_DEFAULT = 50
@@ -38,6 +40,9 @@ class Shard:
     A subclass says where its loop syncs, and where a new process can continue it.
     """
 
+    _OWN_PLACE: Sequence[str] = ()
+    """The keys of a place that only evaluations change, and that may differ between shards."""
+
     def __init__(self, every: int, averaging: Averaging, declared: Mapping[str, Any]) -> None:
         self._trainer = Trainer(connect())
         self._every = every
@@ -46,6 +51,10 @@ class Shard:
         self._rounds: Optional[Rounds] = None
         self._updates = 0
         """Since the last sync of the model."""
+        self._synced_position = 0
+        """In an elastic job: see `Message.position`."""
+        self._baseline: Optional[Dict[str, Any]] = None
+        """In an elastic job: see `_adoption.baseline`."""
         self._awaits_merge = False
         """The model of the last sync is still on its way, because of the delay."""
         self._has_ended = False
@@ -75,6 +84,8 @@ class Shard:
     @property
     def shard(self) -> int:
         """The shard of this process, from 0."""
+        if self._rounds is not None:
+            return self._rounds.shard
         task_id = self._trainer.backend.info.task_id
         return int(task_id.rpartition("-")[2]) if self._is_in_job else 0
 
@@ -94,11 +105,16 @@ class Shard:
         numbers, strings, tensors, arrays, lists and dicts."""
         return self._declared.values.items
 
+    @property
+    def _is_elastic(self) -> bool:
+        return self._rounds is not None and self._rounds.is_elastic
+
     def shard_of(self, data: Any, consecutive: Optional[bool] = None) -> Any:
         """Returns this shard's part of the data. The shards together have each row once.
 
         Call it after any filtering or packing, and before the loader. The ranks of a trainer get
-        the same part, which their `DistributedSampler` splits.
+        the same part, which their `DistributedSampler` splits. In an elastic job, all parts have
+        the same length, so fewer than one row for each shard is left out.
 
         Args:
             data: must be the same in every process. The first call reads some rows to check that.
@@ -114,7 +130,12 @@ class Shard:
         if self._is_in_job and self._fingerprint is None:
             self._fingerprint = _data.fingerprint(data)
             self._compare_first_data()
-        own = _data.split(data, self.shard, self.num_shards, consecutive)
+        if self._is_elastic and (surplus := _data.surplus(data, self.num_shards)):
+            self._warn_once(
+                f"run.shard_of leaves out the last {surplus} of {len(data)} rows, "
+                "because the shards of an elastic job need equally many"
+            )
+        own = _data.split(data, self.shard, self.num_shards, consecutive, self._is_elastic)
         if isinstance(own, _data.Stream) and self._stream is None:
             self._stream = own
         return own
@@ -137,12 +158,54 @@ class Shard:
         with self._refusals():
             self._rounds = Rounds(self._trainer, self._offer_weights())
             self._rounds.load_model()
+            self._adopt_state(self._rounds)
         if state := self._rounds.journal.state:
             self._target = _parts.to_values(state[self._of_rank("place")])
         atexit.register(self._check_end, os.getpid())
         if self._trainer.backend.info.seed:
             self._warn_once("only job.rounds() uses --seed: pass the seed to your script instead")
         self._compare_first_data()
+
+    def _adopt_state(self, rounds: Rounds) -> None:
+        """Turns the state of a donor into one of this shard."""
+        donor = rounds.journal.state
+        own = rounds.outdated_state
+        rounds.outdated_state = None
+        if own is None or not donor:
+            return
+        place = self._of_rank("place")
+        values = self._of_rank("values")
+        own_values = None
+        if own:
+            own_values = _adoption.without_tensors_of_training(_parts.to_values(own[values]))
+            if own_values["round"] == rounds.round and rounds.is_same_script:
+                rounds.journal.state = own
+                return
+        island = self._trainer.island
+        adoption = Adoption(
+            self.shard, island, self._declared, _parts.to_values(donor[values]), own_values
+        )
+        new_place = _parts.to_values(donor[place])
+        self._adopt_place(adoption, new_place, _parts.to_values(own[place]) if own else {})
+        rounds.journal.state = {
+            **self._adopt_outputs(adoption, donor, own),
+            **self._parts_of_ranks(new_place, adoption.values()),
+        }
+
+    def _adopt_place(self, adoption: Adoption, place: Dict[str, Any], own: Dict[str, Any]) -> None:
+        """Changes what a donor's place must not give to this shard. `own` may be empty."""
+        is_same_pass = own.get("epoch") == place["epoch"]
+        place["marks"] = adoption.marks(place["marks"], own["marks"] if is_same_pass else {})
+        if not adoption.has_missed_evaluation:
+            place.update({key: own[key] for key in self._OWN_PLACE})
+
+    def _adopt_outputs(self, adoption: Adoption, donor: Parts, own: Parts) -> Parts:
+        outputs = {name: part for name, part in own.items() if name.startswith("output ")}
+        # The donor's state may name its best checkpoint.
+        for name, part in donor.items() if adoption.has_missed_evaluation else ():
+            if name.startswith("output "):
+                outputs[name] = overlay(part, outputs.get(name, part))
+        return outputs
 
     def _compare_first_data(self) -> None:
         """It needs the job and the data, which the script may give in either order."""
@@ -161,14 +224,25 @@ class Shard:
         module = self._declared.as_one_module()
         return Weights(self._trainer, module, self._averaging._replace(trained_later=later))
 
-    def _average(self, kind: Kind, epoch: Sequence[int] = ()) -> List[Message]:
-        """Replaces the model by the job's next one. Returns what `_exchange` does."""
+    def _average(
+        self, kind: Kind, span: Optional[BatchSpan] = None, **fields: Any
+    ) -> List[Message]:
+        """Replaces the model by the job's next one. Returns what `_exchange` does.
+
+        span: the batches since the last sync. By default, each update counts as one.
+        fields: of the message.
+        """
         self._merge()
         is_first_round = self._rounds is not None and self._rounds.round == 0
         # At other syncs, the shards may be in different passes.
         stream = self._stream if is_first_round or kind is Kind.EPOCH else None
         first_row = stream.first_row() if stream else None
-        messages = self._exchange(Message(kind, self._updates, epoch=epoch, first_row=first_row))
+        own = Message(kind, self._updates, first_row=first_row, **fields)
+        if self._is_elastic:
+            span = span or BatchSpan("", self._synced_position, self._updates)
+            self._synced_position = span.first + span.used + span.skipped
+            own = own._replace(position=self._synced_position, is_early=span.skipped > 0)
+        messages = self._exchange(own, span if self._is_elastic else None)
         self._updates = 0
         return messages
 
@@ -203,7 +277,7 @@ class Shard:
             self._warnings.add(text)
             _log.warning("raftgrid: %s", text)
 
-    def _exchange(self, own: Message) -> List[Message]:
+    def _exchange(self, own: Message, span: Optional[BatchSpan] = None) -> List[Message]:
         """Returns the messages of all shards, or only `own` if it doesn't wait for them."""
         if self._rounds is None:
             return [own]
@@ -212,14 +286,14 @@ class Shard:
             if own.updates:  # the rest of a batch that has called `sync`
                 self._rounds.load_model()
             return [own]
-        metrics = self._take_metrics()
+        report = Report(self._take_metrics(), span)
         sent = own._replace(data=self._fingerprint or ())
         with self._refusals():
             if own.kind is Kind.STEPS and self._has_delay:
-                self._rounds.begin_sync(sent, metrics)
+                self._rounds.begin_sync(sent, report)
                 self._awaits_merge = True
                 return [own]
-            messages = self._rounds.sync(sent, metrics)
+            messages = self._rounds.sync(sent, report)
         self._note_result(messages)
         return messages or [own]
 
@@ -266,7 +340,12 @@ class Shard:
         assert self._rounds is not None
         with self._refusals():
             declared = self._declared.state_dict()
+        if self._rounds.follows_evaluation:
+            self._baseline = _adoption.baseline(self._rounds.round, self._declared)
         values = {
+            "round": self._rounds.state_round,
+            "baseline": self._baseline,
+            "synced position": self._synced_position,
             "declared": declared,
             "weights": self._rounds.weights.state_dict(with_model),
             "generators": _generators.capture(self._declared.generators),
@@ -275,17 +354,19 @@ class Shard:
             "awaits merge": self._awaits_merge,
             "data": self._fingerprint or [],
         }
+        state = self._parts_of_ranks(place, values)
+        for name, output in self._own_outputs().items():
+            state[f"output {name}"] = output.save()
+        return state
+
+    def _parts_of_ranks(self, place: Dict[str, Any], values: Dict[str, Any]) -> Parts:
         with self._refusals():
             own = {
                 self._of_rank("place"): _parts.of_values(place),
                 self._of_rank("values"): _parts.of_values(values),
             }
-        state = {
-            name: part for each in self._trainer.island.gather(own) for name, part in each.items()
-        }
-        for name, output in self._own_outputs().items():
-            state[f"output {name}"] = output.save()
-        return state
+        of_ranks = self._trainer.island.gather(own)
+        return {name: part for each in of_ranks for name, part in each.items()}
 
     def _keep(self, state: Parts) -> None:
         assert self._rounds is not None
@@ -308,6 +389,8 @@ class Shard:
         self._rounds.weights.load_state_dict(values["weights"])
         self._declared.load_state_dict(values["declared"])
         self._updates = values["updates"]
+        self._baseline = values["baseline"]
+        self._synced_position = values["synced position"]
         self._awaits_merge = values["awaits merge"]
         return values
 

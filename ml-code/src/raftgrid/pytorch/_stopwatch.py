@@ -21,6 +21,10 @@ class Stopwatch:
         finally:
             self._started_s = time.monotonic() - elapsed_s
 
+    @property
+    def elapsed_s(self) -> float:
+        return time.monotonic() - self._started_s
+
     def take_step_s(self) -> float:
         """Returns the time since the last call."""
         started_s = self._started_s

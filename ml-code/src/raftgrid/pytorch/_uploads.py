@@ -8,15 +8,28 @@ from .._common import limits
 from .._generated.wire_limits import REPLAYED_ROUNDS_MAX
 from .._trainer.backend import Backend, StateId, StepInfo, StoredState
 from .._trainer.snapshot import Snapshot
+from ._messages import Kind, decode_all
+
+
+def follows_evaluation(step: StepInfo) -> bool:
+    """Returns whether the job is elastic, and its script may have run more than batches since the
+    last sync."""
+    return step.is_elastic and {it.kind for it in decode_all(step.sync_messages)} != {Kind.STEPS}
 
 
 class Uploads:
-    """A gradient waits for a small state, and for the first one of a script."""
+    """A gradient waits for a small state, and for the first one of a script. In an elastic job, it
+    also waits for the first one after an evaluation, so that no shard returns from before it."""
 
     def __init__(self, backend: Backend, first: StepInfo) -> None:
         self._backend = backend
         self._shard = first.shard
         self._has_own_state = first.has_same_program and bool(first.shard_state_artifact)
+        self._is_outdated = first.donor is not None
+        """The ledger may have only a state from before the shard's return."""
+        if first.donor is not None:
+            # If this trainer is lost too, the next one can start from the same donor.
+            self._has_own_state = len(first.donor.replay) < REPLAYED_ROUNDS_MAX
         self._kept_round = -1
         """The first one that a process computes from the worker's newest state."""
         self._is_awaited = False
@@ -26,18 +39,22 @@ class Uploads:
         if step.round == self._kept_round:
             return
         # The state of a changed script doesn't follow from the last gradient.
-        digest = step.previous_digest if step.has_same_program else b""
+        digest = step.previous_digest if step.has_same_program and not step.donor else b""
         self._backend.keep_state(StateId(self._shard, step.round, digest), state)
         self._kept_round = step.round
         self._is_awaited = len(state) <= limits.SMALL_STATE_BYTES_MAX or not self._has_own_state
+        self._is_awaited |= follows_evaluation(step)
         self._has_own_state = True
 
-    def for_gradient(self, step: StepInfo) -> Optional[StoredState]:
+    def for_gradient(self, step: StepInfo, needs_main: bool) -> Optional[StoredState]:
         """Returns what the gradient of a step names, or None if all states are too old."""
-        oldest_round = step.round + 1 - REPLAYED_ROUNDS_MAX
+        oldest_round = max(step.round + 1 - REPLAYED_ROUNDS_MAX, 0)
+        # After a crash in the evaluation, the shard must repeat it, and not take a later state.
+        self._is_awaited |= needs_main and self._is_outdated
         if step.stored_round >= oldest_round and not self._is_awaited:
             return StoredState(step.shard_state_artifact, step.round + 1 - step.stored_round)
         self._is_awaited = False
+        self._is_outdated = False
         if self._kept_round < oldest_round:
             return None
         artifact = self._backend.await_state(self._shard)

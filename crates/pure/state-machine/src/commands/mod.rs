@@ -82,6 +82,8 @@ pub fn minimum_version(kind: &Kind) -> u64 {
         | Kind::fail_job(_)
         | Kind::resume_job(_)
         | Kind::stop_job(_)
+        | Kind::scale_job(_)
+        | Kind::move_shard(_)
         | Kind::report_problem(_)
         | Kind::remove_job(_)
         | Kind::delete_ended(_)
@@ -182,6 +184,8 @@ fn handle(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
         Kind::extend_round(command) => training::deadlines::extend(machine, command),
         Kind::resume_job(command) => jobs::resumption::resume(machine, command),
         Kind::report_problem(command) => training::script_problems::report(machine, command),
+        Kind::scale_job(command) => jobs::scaling::scale(machine, command),
+        Kind::move_shard(command) => training::roles::move_shard(machine, command),
         Kind::stop_job(command) => jobs::stop::stop(machine, command),
         Kind::remove_job(command) => jobs::removal::remove_job(machine, command),
         Kind::delete_ended(command) => jobs::removal::delete_ended(machine, command),

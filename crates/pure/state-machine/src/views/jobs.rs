@@ -1,6 +1,7 @@
 //! Jobs, their rounds and their ledger.
 
 use protobuf::Message;
+use raftgrid_proto::trainers;
 use raftgrid_proto::v1::{
     AssignmentRow, ContributionRow, ElementCounts, Job, JobPhase, JobRow, RoundRow, Task, TaskRow,
 };
@@ -113,10 +114,13 @@ pub fn waiting_task(rows: &dyn Rows, job: &JobRow) -> Result<Option<String>, Row
         )
     };
     let mut open = if is_active(job) { shown_rows(rows, job)? } else { Vec::new() };
+    let needs_all_trainers = job.get_job().pins_shards && !job.get_job().is_elastic();
+    if needs_all_trainers {
+        open.retain(|row| trainers::is_essential(job.get_job(), &row.get_task().task_id));
+    }
     let mut cause = None;
     while let Some(mut row) = open.pop() {
-        // A job with pinned shards needs a node for each of its trainers.
-        if row.open_epoch != 0 && !job.get_job().pins_shards {
+        if row.open_epoch != 0 && !needs_all_trainers {
             return Ok(None);
         }
         if row.open_epoch != 0 || is_over(row.get_task()) {
@@ -244,6 +248,16 @@ pub fn previous_contribution(
             .unwrap_or_default();
     }
     Ok(row)
+}
+
+/// What the pinned shards have sent to each other at the end of the round before `round`.
+pub fn sync_messages(rows: &dyn Rows, job: &JobRow, round: u64) -> Result<Vec<Vec<u8>>, RowsError> {
+    let Some(before) = round.checked_sub(1).filter(|_| job.get_job().pins_shards) else {
+        return Ok(Vec::new());
+    };
+    let mut accepted = read::contributions(rows, job.sequence, before)?;
+    accepted.retain(|row| !row.digest.is_empty());
+    Ok(accepted.into_iter().map(|mut row| row.take_description().sync_message).collect())
 }
 
 /// The row of a shard in a round.

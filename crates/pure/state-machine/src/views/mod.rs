@@ -11,6 +11,7 @@ mod compute_hours;
 mod curves;
 mod data_rows;
 mod demand;
+mod donors;
 mod encoded;
 mod explain;
 mod failures;
@@ -46,6 +47,7 @@ pub use compute_hours::group_usage;
 pub use curves::job_curves;
 pub use data_rows::row_cursor;
 pub use demand::{Shape, demand};
+pub use donors::{donor, was_absent};
 pub use encoded::EncodedTask;
 pub use explain::explain_task;
 pub use failures::job_failures;
@@ -56,6 +58,7 @@ pub use jobs::{
     JobPage, assignments, assignments_of_epoch, contribution_of, contributions, element_counts,
     expected_inputs_hash, first_model_maker, get_job, get_round, job_row, job_row_by_sequence,
     job_rows, list_jobs, next_elements, previous_contribution, round_of, shown_tasks,
+    sync_messages,
 };
 pub use kv::{KvPage, kv, kv_bytes, kv_lease, kv_leases, kv_of_lease, kv_rows, kv_state, list_kv};
 pub use kv_events::{KvEvent, kv_change_after, kv_events, kv_version};

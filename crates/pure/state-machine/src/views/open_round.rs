@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use raftgrid_proto::trainers::MAIN_SHARD;
 use raftgrid_proto::v1::{
     JobPhase, JobRow, MissingShard, NodeStatus, OpenRound, RoundPhase, RoundRow,
 };
@@ -78,7 +79,10 @@ fn missing_gradients(
         {
             missing.refusal = format!("on node {} ({})", last.node_id, last.reason);
         }
-        open.missing.push(missing);
+        let is_needed = round.accepted == 0 || (shard == MAIN_SHARD && round.needs_main);
+        if !policy.is_elastic || is_needed || !missing.task_id.is_empty() {
+            open.missing.push(missing);
+        }
     }
     Ok(open)
 }

@@ -11,7 +11,7 @@ use raftgrid_proto::v1::{
 
 use super::artifacts::find_artifact;
 use super::data_rows::row_cursor;
-use super::jobs::previous_contribution;
+use super::jobs::{previous_contribution, sync_messages};
 use crate::commands::training::row_cursors::of_shard;
 use crate::limits::LEDGER_ROUNDS;
 use crate::read;
@@ -44,9 +44,9 @@ struct Start {
 }
 
 impl Start {
-    fn named_by(row: &ContributionRow, state: StoredState<'_>) -> Self {
+    fn named_by(row: &ContributionRow, state: StoredState<'_>) -> Option<Self> {
         let round = (row.round + 1).saturating_sub(state.age.into());
-        Self { round, artifact: state.artifact.to_owned() }
+        (!state.is_outdated).then(|| Self { round, artifact: state.artifact.to_owned() })
     }
 }
 
@@ -114,7 +114,7 @@ impl ShardHistory<'_> {
         // The state that the step itself names is first, because a restart takes it too. A later
         // one may be from behind the script's loop.
         if let Some(own) = self.accepted(round)? {
-            starts.push(Start::named_by(&own, own.first_state()));
+            starts.extend(Start::named_by(&own, own.first_state()));
             let previous = previous_contribution(self.rows, self.job_row, round, self.shard)?;
             if !previous.digest.is_empty() {
                 let states = [
@@ -122,13 +122,15 @@ impl ShardHistory<'_> {
                     previous.first_state(),
                     previous.state_for_other_program(),
                 ];
-                starts.extend(states.map(|state| Start::named_by(&previous, state)));
+                starts.extend(
+                    states.into_iter().filter_map(|state| Start::named_by(&previous, state)),
+                );
             }
         }
         if let Some(kept) = self.job_row.get_job().kept_rounds.iter().rfind(|it| **it <= round) {
             let row = read::kept_round(self.rows, self.job_row.sequence, *kept)?;
             let row = row.unwrap_or_default();
-            if let Some(shard) = row.shards.get(self.shard as usize) {
+            if let Some(shard) = row.shards.get(self.shard as usize).filter(|it| !it.is_absent) {
                 starts.push(Start { round: *kept, artifact: shard.state_artifact.clone() });
             }
         }
@@ -147,6 +149,10 @@ impl ShardHistory<'_> {
         let mut steps = Vec::new();
         for round in start.round..=last {
             if round < last && self.accepted(round)?.is_none() {
+                if self.job_row.get_job().is_elastic() {
+                    // The shard has returned with the state of another one.
+                    return Ok(None);
+                }
                 continue;
             }
             let model = format!("{}/model@{round}", self.job_row.get_job().job_id);
@@ -156,7 +162,7 @@ impl ShardHistory<'_> {
             steps.push(ShardStep {
                 round,
                 rows: Some(self.cursor(round)?).into(),
-                sync_messages: self.sync_messages(round)?.into(),
+                sync_messages: sync_messages(self.rows, self.job_row, round)?.into(),
                 ..ShardStep::default()
             });
         }
@@ -174,14 +180,5 @@ impl ShardHistory<'_> {
         let kept = read::kept_round(self.rows, self.job_row.sequence, round)?.unwrap_or_default();
         let first = of_shard(&kept.row_cursors, self.shard);
         Ok(RowSpan { total: kept.row_total, first, ..RowSpan::default() })
-    }
-
-    /// Returns those of the round before.
-    fn sync_messages(&self, round: u64) -> Result<Vec<Vec<u8>>, RowsError> {
-        if round == 0 || !self.job_row.get_job().pins_shards {
-            return Ok(Vec::new());
-        }
-        let before = read::contributions(self.rows, self.job_row.sequence, round - 1)?;
-        Ok(before.into_iter().map(|mut row| row.take_description().sync_message).collect())
     }
 }

@@ -42,7 +42,7 @@ fn a_round_closes_without_a_site_only_if_the_job_allows_it() {
         assert_eq!(world.gradient("job", 0, 0, 0, epochs[0], "north").outcome, Outcome::OK);
         world.run(Kind::seal_round(SealRound {
             job_id: "job".into(),
-            sites_are_away: true,
+            trainers_are_away: true,
             ..SealRound::default()
         }));
         assert_eq!(world.round("job", 0).sealed_by == "absence", closes);

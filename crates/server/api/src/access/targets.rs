@@ -131,6 +131,7 @@ targets! {
     SubmitJobRequest => |it| [named("job", &it.get_spec().name)];
     GetJobRequest, CancelJobRequest, ResumeJobRequest, RemoveJobRequest, WatchJobRequest,
     RetryElementsRequest,
+    ScaleJobRequest,
     StopJobRequest, RecomputeRoundRequest, JobCurvesRequest, JobFailuresRequest, AuditJobRequest,
     JobLedgerRequest, JobReplayRequest
         => |it| [Target::Job(it.job_id.clone())];

@@ -27,6 +27,7 @@ pub(crate) fn register(router: Router) -> Router {
         .unary(&methods::JOB_FAILURES, failures)
         .unary(&methods::RESUME_JOB, resume)
         .unary(&methods::STOP_JOB, stop)
+        .unary(&methods::SCALE_JOB, scale)
         .unary(&methods::REMOVE_JOB, remove)
         .unary(&methods::AUDIT_JOB, audit)
         .unary(&methods::RECOMPUTE_ROUND, recompute_round)
@@ -129,6 +130,20 @@ async fn stop(
     });
     let job = change(&core, &context, &request.job_id, &request.request_id, kind).await?;
     Ok(StopJobResponse { job: Some(job).into(), ..Default::default() })
+}
+
+async fn scale(
+    core: Arc<Core>,
+    context: Context,
+    request: ScaleJobRequest,
+) -> Answer<ScaleJobResponse> {
+    let kind = Command_oneof_kind::scale_job(ScaleJob {
+        job_id: request.job_id.clone(),
+        trainers: request.trainers,
+        ..ScaleJob::default()
+    });
+    let job = change(&core, &context, &request.job_id, &request.request_id, kind).await?;
+    Ok(ScaleJobResponse { job: Some(job).into(), ..Default::default() })
 }
 
 async fn resume(

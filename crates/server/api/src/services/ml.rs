@@ -126,6 +126,8 @@ impl UploadChunk for GradientChunk {
             repeated_ms: self.repeated_ms,
             state_holder: self.state_holder.take().into(),
             is_final_state: self.is_final_state,
+            batches: self.batches.take().into(),
+            needs_main: self.needs_main,
             sync_message: self.take_sync_message(),
             sketch: self.take_sketch(),
             skipped: self.skipped,

@@ -157,13 +157,26 @@ fn shards_for(
     row: &JobRow,
     request: &NextShardsRequest,
 ) -> Result<ShardsFound, CallError> {
+    if request.awaits_pace {
+        return pace_of(rows, row, request.round);
+    }
     let response = next_steps(rows, task, row, request.lease_epoch)?;
-    let ready = response.finished || !response.steps.is_empty();
+    let ready = response.finished || response.must_restart || !response.steps.is_empty();
     let watched = vec![
         (Table::Assignment, keys::number(row.sequence)),
         (Table::Round, keys::number(row.sequence)),
         (Table::Job, keys::number(row.sequence)),
         (Table::Task, keys::number(task.sequence)),
     ];
+    Ok(ShardsFound { response, ready, watched })
+}
+
+/// The response has only the pace. It is `finished` if the round will get none.
+fn pace_of(rows: &dyn Rows, job: &JobRow, round: u64) -> Result<ShardsFound, CallError> {
+    let pace = views::round_of(rows, job.sequence, round)?.unwrap_or_default().pace;
+    let finished = job.get_job().rounds_committed > round || !job.get_job().phase.has_work_left();
+    let ready = finished || !pace.is_empty();
+    let response = NextShardsResponse { pace, finished, ..NextShardsResponse::default() };
+    let watched = vec![(Table::Round, keys::pair(job.sequence, round))];
     Ok(ShardsFound { response, ready, watched })
 }

@@ -1,10 +1,11 @@
 //! Builds the steps that `NextShards` returns to a trainer. Each step names a round, a shard, the
 //! model to compute over, a seed, and the state and cursor of the shard.
 
-use raftgrid_proto::trainers;
+use raftgrid_base::mutant;
+use raftgrid_proto::trainers::{self, MAIN_SHARD, Role};
 use raftgrid_proto::v1::{
     AssignmentRow, ContributionRow, JobRow, NextShardsResponse, NodeStatus, RoundPhase, RoundRow,
-    ShardAssignment, ShardStep, StateId, TaskRow,
+    ShardAssignment, ShardStep, StateId, TaskRow, Verification,
 };
 use raftgrid_state_machine::{Rows, RowsError, may_hold, views};
 
@@ -24,17 +25,53 @@ pub fn next_steps(
     response.set_model_version(job.model_version);
     response.set_has_model(job.has_model);
     response.set_finished(!job.phase.has_work_left());
-    response.set_steps(steps_of(rows, task, row, epoch)?.into());
     response.set_pins_shards(job.pins_shards);
+    response.set_may_offer(may_hold(row, task));
+    if task.must_restart {
+        response.set_must_restart(true);
+    } else if let Some(verification) = task.verification.as_ref() {
+        response.steps.extend(step_to_verify(rows, row, verification)?);
+        response.set_must_restart(response.steps.is_empty());
+    } else {
+        response.set_steps(steps_of(rows, task, row, epoch)?.into());
+        response.step_after_end = step_after_end(rows, task, row)?.into();
+    }
+    Ok(response)
+}
+
+/// Returns `None` if the ledger no longer has all steps since its state.
+fn step_to_verify(
+    rows: &dyn Rows,
+    job: &JobRow,
+    wanted: &Verification,
+) -> Result<Option<ShardStep>, RowsError> {
+    let row = views::contribution_of(rows, job.sequence, wanted.round, wanted.shard)?;
+    let Some(row) = row else { return Ok(None) };
+    let state = row.first_state();
+    let mut steps = replay(rows, job, &row, state.age)?;
+    let is_complete = steps.len() == state.age as usize;
+    Ok(steps.pop().filter(|_| is_complete).map(|last| ShardStep {
+        shard_state_artifact: state.artifact.to_owned(),
+        replay: steps.into(),
+        has_same_program: true,
+        ..last
+    }))
+}
+
+fn step_after_end(
+    rows: &dyn Rows,
+    task: &TaskRow,
+    row: &JobRow,
+) -> Result<Option<ShardStep>, RowsError> {
+    let job = row.get_job();
     if job.pins_shards
         && job.stopped
+        && let Role::Trainer(shard) = trainers::role(job, &task.get_task().task_id)
         && let Some(round) = views::round_of(rows, row.sequence, job.rounds_committed)?
     {
-        let shard = trainers::number(&task.get_task().task_id);
-        response.set_step_after_end(step(rows, row, &round, shard, epoch)?);
+        return step(rows, row, &round, shard, task.open_epoch).map(Some);
     }
-    response.set_may_offer(may_hold(row, task));
-    Ok(response)
+    Ok(None)
 }
 
 /// Returns the steps of the trainer, oldest round first.
@@ -85,9 +122,20 @@ fn step(
     epoch: u64,
 ) -> Result<ShardStep, RowsError> {
     let previous = views::previous_contribution(rows, job, round.round, shard)?;
+    let was_absent = views::was_absent(rows, job, round.round, shard)?;
+    if was_absent && !mutant::on("returning_shard_keeps_position") {
+        return Ok(ShardStep {
+            shard_state_artifact: previous.newest_state().artifact.to_owned(),
+            donor: Some(donor_step(rows, job, round, shard)?).into(),
+            has_moved: true,
+            ..step_without_state(rows, job, round, shard)?
+        });
+    }
     let has_same_program = previous.position > job.program_position;
     // A loop declares its state, and only a replay shows whether it has forgotten something.
-    let must_replay = job.get_job().pins_shards && job.restore_position <= job.program_position;
+    let must_replay = job.get_job().pins_shards
+        && job.restore_position <= job.program_position
+        && !previous.first_state().is_outdated;
     let state = match (has_same_program, must_replay) {
         (false, _) => previous.state_for_other_program(),
         (true, true) => previous.first_state(),
@@ -102,10 +150,61 @@ fn step(
         has_same_program,
         ..step_without_state(rows, job, round, shard)?
     };
-    if state.age > 0 && !must_replay {
+    if state.is_outdated && step.has_moved {
+        step.set_donor(donor_step(rows, job, round, shard)?);
+    } else if state.age > 0 && !must_replay {
         name_held_state(rows, previous, &mut step)?;
     }
     Ok(step)
+}
+
+/// Returns the states from which a shard of an elastic job can reach the position of the others.
+fn donor_step(
+    rows: &dyn Rows,
+    job: &JobRow,
+    round: &RoundRow,
+    shard: u32,
+) -> Result<ShardStep, RowsError> {
+    let donor = views::donor(rows, job, round.round)?;
+    let has_same_program = donor.position > job.program_position;
+    let state =
+        if has_same_program { donor.newest_state() } else { donor.state_for_other_program() };
+    let mut step = ShardStep {
+        round: round.round,
+        shard,
+        shard_state_artifact: state.artifact.to_owned(),
+        has_same_program,
+        ..ShardStep::default()
+    };
+    for number in (donor.round + 1).saturating_sub(state.age.into())..round.round {
+        if let Some(missed) = views::round_of(rows, job.sequence, number)? {
+            step.replay.push(step_without_state(rows, job, &missed, shard)?);
+        }
+    }
+    if !step.replay.is_empty()
+        && let Some(live) = live_neighbour(rows, job, round.round - 1, shard)?
+    {
+        name_held_state(rows, live, &mut step)?;
+    }
+    Ok(step)
+}
+
+/// Returns the contribution of the next shard with a trainer that still runs. So shards that return
+/// together use the links of different workers.
+fn live_neighbour(
+    rows: &dyn Rows,
+    job: &JobRow,
+    round: u64,
+    shard: u32,
+) -> Result<Option<ContributionRow>, RowsError> {
+    let mut candidates = views::contributions(rows, &job.get_job().job_id, round)?;
+    candidates.sort_by_key(|row| (row.shard == MAIN_SHARD, row.shard.wrapping_sub(shard)));
+    for row in candidates {
+        if views::task_row(rows, &row.task_id)?.is_some_and(|task| task.open_epoch == row.epoch) {
+            return Ok(Some(row));
+        }
+    }
+    Ok(None)
 }
 
 /// Says which state follows the `previous` contribution, and where to ask for it.
@@ -142,12 +241,20 @@ fn replay(
         let accepted = contribution.filter(|row| !row.digest.is_empty());
         if let Some((row, round)) = accepted.zip(views::round_of(rows, job.sequence, number)?) {
             steps.push(ShardStep {
+                early_updates: early_updates(&row),
                 gradient_digest: row.digest,
                 ..step_without_state(rows, job, &round, last.shard)?
             });
         }
     }
     Ok(steps)
+}
+
+/// The weight of a pinned shard's gradient is its number of updates.
+fn early_updates(row: &ContributionRow) -> u64 {
+    let description = row.get_description();
+    let is_early = description.get_batches().skipped > 0;
+    if is_early { f64::from_bits(description.weight_bits) as u64 } else { 0 }
 }
 
 fn step_without_state(
@@ -161,20 +268,11 @@ fn step_without_state(
         round: round.round,
         shard,
         num_shards: train.shards,
+        is_elastic: train.elastic,
         seed: raftgrid_aggregation::seed::shard_seed(train.seed, round.round, shard),
         model_digest: round.input_model_digest.clone(),
-        sync_messages: sync_messages(rows, job, round.round)?.into(),
+        sync_messages: views::sync_messages(rows, job, round.round)?.into(),
         rows: Some(views::row_cursor(rows, job, round.round, shard)?).into(),
         ..ShardStep::default()
     })
-}
-
-/// Returns what the pinned shards have sent to each other at the end of the round before.
-fn sync_messages(rows: &dyn Rows, job: &JobRow, round: u64) -> Result<Vec<Vec<u8>>, RowsError> {
-    let job = job.get_job();
-    let Some(before) = round.checked_sub(1).filter(|_| job.pins_shards) else {
-        return Ok(Vec::new());
-    };
-    let contributions = views::contributions(rows, &job.job_id, before)?;
-    Ok(contributions.into_iter().map(|mut row| row.take_description().sync_message).collect())
 }

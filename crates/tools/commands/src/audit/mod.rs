@@ -12,6 +12,7 @@ mod acks;
 mod causes;
 mod epochs;
 mod flower;
+pub(crate) mod gaps;
 mod recompute;
 mod report;
 

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use crate::audit::acks::{AckCheck, Acks};
 use crate::audit::causes::Causes;
 use crate::audit::epochs;
+use crate::audit::gaps::Gaps;
 
 /// Begins the value of each check that had nothing to compare.
 const NOT_CHECKED: &str = "not checked";
@@ -26,6 +27,7 @@ pub struct Report {
     /// `None` if no files were given.
     pub acks: Option<Acks>,
     pub causes: Causes,
+    pub gaps: Gaps,
 }
 
 impl Report {
@@ -45,14 +47,16 @@ impl Report {
         }
         let mut ledger = LedgerCheck::default();
         let mut causes = Causes::default();
+        let mut gaps = Gaps::default();
         client.job_ledger(name, 0..answer.rounds_committed, |round| {
             ledger.add(&round);
             acks.add(&answer, &round);
             causes.add(&answer, &round);
+            gaps.add(answer.shard_rounds.len() as u32, &round);
         })?;
         let ledger_fault = ledger.finish(&answer).err();
         let acks = (!files.is_empty()).then(|| acks.finish(&answer));
-        Ok(Self { answer, ledger_fault, acks, causes })
+        Ok(Self { answer, ledger_fault, acks, causes, gaps })
     }
 
     /// Whether the ledger has rounds, and their hash chain is right.
@@ -151,6 +155,7 @@ impl Report {
             "environments": answer.get_environments(),
             "rows": answer.rows.as_ref().map(epochs::json),
         });
+        json["left_out"] = self.gaps.json();
         if let Some(acks) = &self.acks {
             json["acks"] = json!({
                 "acknowledged": acks.acknowledged,
@@ -186,6 +191,7 @@ impl Report {
             ("lineage", answer.get_lineage().join("; ")),
             ("environment", answer.get_environments().join("; ")),
             ("shards", shares(answer)),
+            ("left out", self.gaps.text()),
         ]
     }
 
@@ -262,7 +268,7 @@ fn acks_text(acks: &Acks) -> String {
 pub fn ended_by(rounds: u64, by_deadline: u64, by_absence: u64, extensions: u64) -> String {
     let by_quorum = rounds.saturating_sub(by_deadline + by_absence);
     let absence =
-        if by_absence == 0 { String::new() } else { format!("{by_absence} without a site, ") };
+        if by_absence == 0 { String::new() } else { format!("{by_absence} with absent shards, ") };
     format!("{by_quorum} by quorum, {by_deadline} by deadline, {absence}{extensions} extensions")
 }
 

@@ -10,7 +10,7 @@ use raftgrid_terminal::output::{Output, line};
 use serde_json::{Value, json};
 use structopt::StructOpt;
 
-use crate::audit::{FlowerReport, Recomputed, Report};
+use crate::audit::{FlowerReport, Recomputed, Report, gaps};
 use crate::context::Context;
 
 #[derive(Clone, Debug, StructOpt)]
@@ -108,10 +108,13 @@ fn show_flower(context: &Context, args: &Audit, report: &FlowerReport) -> Result
 fn show_round(context: &Context, round: &LedgerRound) {
     let row = |entry: &LedgerEntry| {
         let rows = entry.rows.as_ref().map(|span| format!("{} from {}", span.count, span.first));
+        let batches = entry.batches.as_ref().map(|span| {
+            gaps::describe(&span.loop_name, &(span.first..span.first.saturating_add(span.used)))
+        });
         vec![
             entry.shard.to_string(),
             entry.node_id.clone(),
-            rows.unwrap_or_default(),
+            rows.or(batches).unwrap_or_default(),
             entry.loss.clone(),
             format!("{:.4e}", entry.norm),
             hex::encode(&entry.digest),

@@ -16,6 +16,7 @@ mod round_count;
 pub mod round_rules;
 mod round_times;
 pub(crate) mod rounds;
+pub mod scale;
 pub mod schedule;
 pub mod spikes;
 pub mod submit;
@@ -67,6 +68,8 @@ pub enum Job {
     Rerun(rerun::Rerun),
     /// Continue a paused job, a training, a job with checkpoints, or a failed pipeline
     Resume(resume::Resume),
+    /// Change the number of trainers of an elastic job, or of one with job.rounds()
+    Scale(scale::Scale),
     /// Complete a training now, with its newest model
     Stop(Name),
     /// End a job and its tasks
@@ -109,6 +112,7 @@ impl Job {
             | Self::Stop(job)
             | Self::Cancel(job) => Some(&job.name),
             Self::Resume(args) => Some(&args.name),
+            Self::Scale(args) => Some(&args.name),
             Self::Rerun(args) => Some(&args.job),
             Self::Results(args) => Some(&args.name),
             Self::Plot(args) => Some(&args.name),
@@ -153,6 +157,7 @@ pub fn run(context: &Context, command: Job) -> Result<()> {
             Ok(())
         }
         Job::Rerun(args) => rerun::run(context, &args),
+        Job::Scale(args) => scale::run(context, &args),
         Job::Resume(args) => resume::run(context, &args),
         Job::Stop(Name { name }) => {
             let client = context.client()?;
@@ -286,6 +291,7 @@ fn training_lines(job: &JobMessage) -> Vec<(&'static str, String)> {
         ("rounds", round_count::with_limit(job.rounds_committed, " of ", train.rounds) + stopped),
         ("kept rounds", ranges(job.get_kept_rounds())),
         ("shards", train.get_shards().to_string()),
+        ("roles", scale::roles(job)),
         ("rules", round_rules::text(train)),
         ("ended by", ended_by(job)),
         ("last round", round_times::text(job.last_round_times.as_ref(), 1)),

@@ -7,6 +7,9 @@ use raftgrid_proto::v1::TrainSpec;
 use raftgrid_terminal::failure::{Failure, Result};
 use structopt::StructOpt;
 
+pub(super) const ELASTIC: &str = "elastic: rounds leave out the rows of lost and slow trainers, so \
+                                  the bits differ from those of a calm run";
+
 #[derive(Clone, Debug, Default, StructOpt)]
 pub struct RoundRules {
     /// Gradients that suffice after a deadline or without a site [default: the quorum]
@@ -36,8 +39,9 @@ pub(crate) fn put_rules(rules: &RoundRules, quorum: u32, train: &mut TrainSpec) 
     if rules.round_deadline.is_some() && deadline_ms == 0 {
         return wrong("--round-deadline must be at least 1ms".to_owned(), "--round-deadline 90s");
     }
+    let goes_on_without_trainers = train.elastic || !train.sites.is_empty();
     let needs_deadline = [
-        ("--min-contributions", rules.min_contributions.is_some() && train.sites.is_empty()),
+        ("--min-contributions", rules.min_contributions.is_some() && !goes_on_without_trainers),
         ("--extensions", rules.extensions.is_some()),
         ("--on-shortfall", rules.on_shortfall.is_some()),
     ];
@@ -54,11 +58,15 @@ pub(crate) fn put_rules(rules: &RoundRules, quorum: u32, train: &mut TrainSpec) 
 /// Describes the rules of a job in one line. Empty if every round waits for all shards.
 pub(crate) fn text(train: &TrainSpec) -> String {
     let mut parts = Vec::new();
+    if train.elastic {
+        parts.push(ELASTIC.to_owned());
+    }
     if train.get_quorum() != 0 {
         parts.push(format!("quorum {} of {}", train.get_quorum(), train.get_shards()));
     }
     if train.get_round_deadline_ms() > 0 {
-        let least = [train.get_min_contributions(), train.get_quorum(), train.get_shards()];
+        let by_default = if train.elastic { 1 } else { train.shards };
+        let least = [train.get_min_contributions(), train.get_quorum(), by_default];
         let least = least.into_iter().find(|least| *least > 0).unwrap_or(0);
         let then = if train.get_on_shortfall() == "fail" { "fails" } else { "is paused" };
         parts.push(format!(

@@ -15,7 +15,7 @@ use raftgrid_terminal::output::Output;
 use serde_json::json;
 use structopt::StructOpt;
 
-use super::round_rules::{RoundRules, put_rules};
+use super::round_rules::{ELASTIC, RoundRules, put_rules};
 use super::rounds;
 use super::submit::{note_unused_gpus, submit_spec};
 use super::upload::upload;
@@ -42,6 +42,12 @@ pub struct Train {
     /// Trainers, which are processes on the nodes [default: one for each shard]
     #[structopt(long, value_name = "N")]
     pub trainers: Option<u32>,
+    /// Further slots, which verify steps and replace lost trainers
+    #[structopt(long, default_value = "0", value_name = "N")]
+    pub spares: u32,
+    /// Wait only for live trainers; the bits then depend on the faults
+    #[structopt(long)]
+    pub elastic: bool,
     /// Rounds of job.rounds(); a limit for raftgrid.Run [default: none]
     #[structopt(long, value_name = "N")]
     pub rounds: Option<u64>,
@@ -139,6 +145,9 @@ pub fn run(context: &Context, args: &Train) -> Result<()> {
              with DDP; a fixed count of steps uses {shards} times the data"
         ));
     }
+    if args.elastic {
+        context.output.note(format_args!("{ELASTIC}"));
+    }
     if !args.watch {
         context.output.note(format_args!("follow it with: gridctl job watch {name}"));
         return Ok(());
@@ -170,7 +179,11 @@ pub(crate) fn check(args: &Train) -> Result<()> {
             "without --quorum, which means all shards",
         );
     }
-    let mut train = TrainSpec { sites: args.sites.clone().into(), ..TrainSpec::default() };
+    let mut train = TrainSpec {
+        sites: args.sites.clone().into(),
+        elastic: args.elastic,
+        ..TrainSpec::default()
+    };
     put_rules(&args.rules, args.quorum.unwrap_or(args.shards), &mut train)?;
     if args.verify.is_some_and(|share| !(0.0..=1.0).contains(&share)) {
         return wrong("--verify is a share between 0 and 1", "--verify 0.01");
@@ -218,6 +231,8 @@ fn job_file(args: &Train) -> Result<JobFile> {
         "rounds": args.rounds.unwrap_or(ROUNDS_MAX),
         "quorum": args.quorum.unwrap_or(0),
         "private": args.private,
+        "spares": args.spares,
+        "elastic": args.elastic,
         "processes": args.processes.unwrap_or(0),
         "platform": args.platform.clone().unwrap_or_default(),
         "from": args.from.clone().unwrap_or_default(),

@@ -25,6 +25,8 @@ pub fn tally(rows: &dyn Rows) -> Result<BTreeMap<&'static str, u64>, RowsError> 
             add("train job", 1);
             add("job with sites", u64::from(row.get_job().get_spec().get_train().sites.len() > 1));
             add("job with pinned shards", u64::from(row.get_job().pins_shards));
+            add("round with absent shards", row.get_job().rounds_by_absence);
+            add("job with a moved shard", u64::from(!row.get_job().roles.is_empty()));
             add("train job done", u64::from(row.get_job().phase == JobPhase::JOB_COMPLETED));
             add("round committed", row.get_job().rounds_committed);
             add("gradient accepted", row.get_job().accepted);

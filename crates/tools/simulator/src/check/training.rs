@@ -93,7 +93,8 @@ impl Training {
         let mut broken = self.lost(rows, job)?;
         let mut attempts = BTreeMap::new();
         for round in job.first_round..job.rounds_committed {
-            let ledger = views::contributions(rows, &scenario.name, round)?;
+            let mut ledger = views::contributions(rows, &scenario.name, round)?;
+            ledger.retain(|row| !row.digest.is_empty());
             attempts
                 .extend(ledger.iter().map(|row| ((round, row.shard), self.attempts[&row.epoch])));
         }
@@ -214,6 +215,7 @@ fn check_round(
     let mut given = views::contributions(rows, &scenario.name, number)?;
     given.retain(|row| !row.digest.is_empty());
     require(given.len() == gradients.len(), "its ledger does not have each shard exactly once");
+    require(!scenario.needs_main(number) || given[0].shard == 0, "it lacks the main shard");
     for (row, digest) in given.iter().zip(gradients) {
         let worker: Option<usize> =
             row.node_id.rsplit('-').next().and_then(|number| number.parse().ok());

@@ -8,6 +8,7 @@ use raftgrid_proto::v1::{
 };
 use raftgrid_state_machine::{MemRows, Table, apply, command, encode_batch, views};
 
+use super::costs::Costs;
 use crate::digest::sha256;
 
 pub(super) const JOB: &str = "spot";
@@ -31,7 +32,7 @@ pub(super) struct ControlPlane {
 
 impl ControlPlane {
     /// Submits a job with the defaults of `gridctl train`.
-    pub(super) fn new(shards: u32) -> Self {
+    pub(super) fn new(Costs { shards, is_elastic, .. }: Costs) -> Self {
         let rows = MemRows::default();
         let mut control = Control::new(Config::lan(), 0);
         control.load(&rows).expect(IN_MEMORY);
@@ -53,6 +54,7 @@ impl ControlPlane {
         let train = spec.mut_train();
         train.shards = shards;
         train.trainers = shards;
+        train.elastic = is_elastic;
         train.rounds = ROUNDS_MAX;
         train.verify = 0.01;
         train.verifies_when_idle = true;

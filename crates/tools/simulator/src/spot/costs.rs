@@ -6,6 +6,8 @@ const VALUE_BYTES: f64 = 4.0;
 const STATE_BYTES: f64 = 8.0;
 /// Each of three replicas receives a third of the states, and one half of each other state.
 const SHARE_OF_A_REPLICA: f64 = 2.0 / 3.0;
+/// The default of `every`.
+pub(super) const UPDATES_PER_STEP: u64 = 50;
 /// The calls and commits of a round, whatever its size.
 const COMMIT_MS: u64 = 50;
 
@@ -19,6 +21,8 @@ pub struct Costs {
     pub step_ms: u64,
     /// From the start of a trainer until it asks for a step.
     pub start_ms: u64,
+    /// The script is a plain loop, and the job has `--elastic`.
+    pub is_elastic: bool,
 }
 
 impl Costs {

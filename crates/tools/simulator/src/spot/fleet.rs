@@ -24,7 +24,7 @@ pub struct Outcome {
 pub fn replay(trace: &Trace, costs: Costs) -> Outcome {
     let mut coming = trace.stays.clone();
     coming.sort_by_key(|stay| std::cmp::Reverse(stay.start));
-    let plane = ControlPlane::new(costs.shards);
+    let plane = ControlPlane::new(costs);
     let mut fleet = Fleet { plane, costs, coming, machines: Vec::new(), heartbeats: 0, sum: None };
     let end_ms = trace.end_ms();
     while fleet.plane.now_ms < end_ms {
@@ -32,7 +32,7 @@ pub fn replay(trace: &Trace, costs: Costs) -> Outcome {
     }
     check_invariants(&fleet.plane.rows).expect("the invariants hold");
     let job = fleet.plane.job().take_job();
-    let counted_ms = job.get_goodput().steps * costs.step_ms;
+    let counted_ms = job.get_goodput().computing_ms;
     Outcome { goodput: counted_ms as f64 / trace.paid_ms().max(1) as f64, job }
 }
 
@@ -88,6 +88,7 @@ impl Fleet {
         let live: BTreeSet<u64> = self.trainers().map(|trainer| trainer.epoch).collect();
         for machine in &mut self.machines {
             match &mut machine.trainer {
+                Some(trainer) if trainer.has_ended => machine.trainer = None,
                 Some(trainer) => trainer.advance(&mut self.plane, &live),
                 None => machine.take_task(&mut self.plane, self.costs),
             }
@@ -117,7 +118,10 @@ impl Fleet {
     }
 
     fn send_heartbeats(&mut self) {
-        for machine in &self.machines {
+        for machine in &mut self.machines {
+            if let Some(trainer) = machine.trainer.as_mut().filter(|_| self.costs.is_elastic) {
+                trainer.end_if_stopped(&mut self.plane);
+            }
             self.heartbeats += 1;
             let heartbeat = machine.heartbeat();
             self.plane.inputs.push(Input::Heartbeat { ticket: self.heartbeats, heartbeat });
@@ -128,7 +132,7 @@ impl Fleet {
     /// The sum succeeds if all holders are alive. Otherwise the lost gradients are withdrawn.
     fn end_sum(&mut self, round: u64, live: &BTreeSet<u64>) {
         let mut lost = views::contributions(&self.plane.rows, JOB, round).expect(IN_MEMORY);
-        lost.retain(|row| !live.contains(&row.epoch));
+        lost.retain(|row| row.has_holder() && !live.contains(&row.epoch));
         if lost.is_empty() {
             let result = Ok(Box::new(self.plane.next_model(round)));
             self.plane.inputs.push(Input::Aggregated { job_id: JOB.to_owned(), round, result });
@@ -152,12 +156,29 @@ mod tests {
     const MINUTE_MS: u64 = 60_000;
     const END_MS: u64 = 8 * MINUTE_MS;
     /// Those of `make bench-goodput`.
-    const COSTS: Costs =
-        Costs { shards: 8, parameters: 5e5, bits_per_s: 1e9, step_ms: 4_000, start_ms: 500 };
+    const COSTS: Costs = Costs {
+        shards: 8,
+        parameters: 5e5,
+        bits_per_s: 1e9,
+        step_ms: 4_000,
+        start_ms: 500,
+        is_elastic: false,
+    };
 
     fn assert_goodput(stays: Vec<Range<u64>>, expected: Range<f64>) {
         let Outcome { goodput, job } = replay(&Trace { stays }, COSTS);
         assert!(expected.contains(&goodput), "{goodput}: {:?}", job.get_goodput());
+    }
+
+    #[test]
+    fn an_elastic_job_goes_on_without_any_one_machine() {
+        for lost in [0, 7] {
+            let mut stays = vec![0..END_MS; 8];
+            stays[lost].end = MINUTE_MS;
+            let Outcome { goodput, .. } =
+                replay(&Trace { stays }, Costs { is_elastic: true, ..COSTS });
+            assert!((0.93..0.98).contains(&goodput), "{goodput}");
+        }
     }
 
     #[test]

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftgrid_proto::limits::REPLAYED_ROUNDS_MAX;
 use raftgrid_proto::shard_states::SHARD_STATE_KIND;
 use raftgrid_proto::v1::{
-    Command_oneof_kind as Kind, CommitGradient, CommitModel, Outcome, ShardStep, Start, TaskRow,
-    TrainerReady,
+    Command_oneof_kind as Kind, CommitGradient, CommitModel, NextShardsResponse, Outcome, Phase,
+    ReportResult, ShardStep, Start, TaskRow, TaskStatus, TrainerReady,
 };
 use raftgrid_replica::next_steps;
 use raftgrid_state_machine::views;
 
 use super::control_plane::{ControlPlane, IN_MEMORY, JOB};
-use super::costs::Costs;
+use super::costs::{Costs, UPDATES_PER_STEP};
 use crate::digest::sha256;
 
 enum Stage {
@@ -35,6 +35,7 @@ struct Upload {
 pub(super) struct Trainer {
     pub(super) task_id: String,
     pub(super) epoch: u64,
+    pub(super) has_ended: bool,
     costs: Costs,
     stage: Stage,
     /// When the stage ends.
@@ -54,6 +55,7 @@ impl Trainer {
             task_id,
             epoch,
             costs,
+            has_ended: false,
             stage: Stage::Starting,
             due_ms,
             repeated_ms: 0,
@@ -81,7 +83,13 @@ impl Trainer {
             Stage::Restoring(..) | Stage::Idle(_) => {}
         }
         self.due_ms = u64::MAX;
-        if let Some(step) = self.steps(plane).into_iter().next() {
+        if self.has_ended {
+            return;
+        }
+        let answer = self.ask(plane);
+        if answer.must_restart {
+            self.end(plane);
+        } else if let Some(step) = answer.steps.into_iter().next() {
             self.begin(plane.now_ms, Box::new(step), live);
         }
     }
@@ -91,6 +99,7 @@ impl Trainer {
         let epoch = self.epoch;
         if !plane.job().get_job().has_model {
             let mut model = CommitModel { task_id: task_id.clone(), epoch, ..plane.first_model() };
+            model.pins_shards = self.costs.is_elastic;
             model.mut_optimizer().algorithm = "fedavg".to_owned();
             model.mut_optimizer().learning_rate = 1.0;
             plane.propose(Kind::commit_model(model));
@@ -98,28 +107,55 @@ impl Trainer {
         plane.propose(Kind::trainer_ready(TrainerReady { task_id, epoch, ..Default::default() }));
     }
 
-    fn steps(&self, plane: &ControlPlane) -> Vec<ShardStep> {
+    fn end(&mut self, plane: &mut ControlPlane) {
+        self.has_ended = true;
+        plane.propose(Kind::report_result(ReportResult {
+            task_id: self.task_id.clone(),
+            epoch: self.epoch,
+            final_status: TaskStatus::COMPLETED,
+            ..ReportResult::default()
+        }));
+    }
+
+    /// Its worker learns that with the next heartbeat.
+    pub(super) fn end_if_stopped(&mut self, plane: &mut ControlPlane) {
+        let row = views::task_row(&plane.rows, &self.task_id).expect(IN_MEMORY);
+        if row.is_some_and(|row| row.get_task().phase == Phase::PHASE_STOPPING) {
+            self.end(plane);
+        }
+    }
+
+    fn ask(&self, plane: &ControlPlane) -> NextShardsResponse {
         let task = views::task_row(&plane.rows, &self.task_id).expect(IN_MEMORY);
         let response = next_steps(&plane.rows, &task.unwrap_or_default(), &plane.job(), self.epoch);
-        response.expect(IN_MEMORY).steps.into_vec()
+        response.expect(IN_MEMORY)
     }
 
     fn is_assigned(&self, plane: &ControlPlane, step: &ShardStep) -> bool {
-        self.steps(plane).iter().any(|it| it.round == step.round && it.shard == step.shard)
+        self.ask(plane).steps.iter().any(|it| it.round == step.round && it.shard == step.shard)
     }
 
     fn begin(&mut self, now_ms: u64, step: Box<ShardStep>, live: &BTreeSet<u64>) {
-        if !step.has_moved || step.round == 0 {
+        if !(step.has_moved || is_verification(&step)) || step.round == 0 {
             return self.replay_or_compute(now_ms, step, 0);
         }
-        let is_held = live.contains(&step.get_held_state().epoch);
-        let replays = if is_held { 0 } else { step.replay.len() };
-        self.restore(now_ms, self.costs.state_download_ms(), Stage::Restoring(step, replays));
+        let source = step.donor.as_ref().unwrap_or(&step);
+        let is_held = live.contains(&source.get_held_state().epoch);
+        let replays = if is_held { 0 } else { source.replay.len() };
+        // A shard that returns also needs its own last state.
+        let states = 1 + u64::from(step.has_donor() && !step.shard_state_artifact.is_empty());
+        self.restore(
+            now_ms,
+            states * self.costs.state_download_ms(),
+            Stage::Restoring(step, replays),
+        );
     }
 
     fn replay_or_compute(&mut self, now_ms: u64, step: Box<ShardStep>, replays: usize) {
         if replays > 0 {
-            let replay_ms = self.costs.model_ms() + self.costs.step_ms;
+            // It skips through the rounds that it has missed.
+            let parts = if step.has_donor() { UPDATES_PER_STEP } else { 1 };
+            let replay_ms = self.costs.model_ms() + self.costs.step_ms / parts;
             return self.restore(now_ms, replay_ms, Stage::Restoring(step, replays - 1));
         }
         let upload_ms = if must_store(&step) { self.costs.state_upload_ms() } else { 0 };
@@ -135,6 +171,10 @@ impl Trainer {
 
     fn push(&mut self, plane: &mut ControlPlane, step: &ShardStep) {
         let mut offer = self.gradient(step.round, step.shard);
+        if is_verification(step) {
+            plane.propose(Kind::commit_gradient(offer));
+            return self.end(plane);
+        }
         offer.mut_holder().token = self.epoch.to_string();
         let description = offer.mut_description();
         description.weight_bits = 1_f64.to_bits();
@@ -186,6 +226,10 @@ impl Trainer {
             }
         }
     }
+}
+
+fn is_verification(step: &ShardStep) -> bool {
+    !step.gradient_digest.is_empty()
 }
 
 /// Whether the gradient of the step waits for the upload of its state.

@@ -1,5 +1,6 @@
 //! How a simulated trainer gets and stores the state of a shard. Unlike the SDK, it forgets the
-//! state after each step. So it restores the state for each step, as after a takeover.
+//! state after each step. So it restores the state for each step, as after a takeover. Only a shard
+//! that has returned to an elastic job must remember it.
 
 use raftgrid_proto::v1::ShardStep;
 use raftgrid_replica::ports::{ArtifactMeta, Purpose};
@@ -32,6 +33,11 @@ pub(super) struct ShardState {
 impl Trainer {
     /// Replays what it can. Returns the call for the next input that it lacks for this step.
     pub(super) fn missing_input(&mut self, step: &ShardStep) -> Option<Request> {
+        if let Some(value) = self.returned_states.get(&step.round) {
+            self.shard_state.value = *value;
+            return (!self.has_model(step.round)).then(|| self.model_request(step.round));
+        }
+        let step = step.donor.as_ref().unwrap_or(step);
         if !step.shard_state_artifact.is_empty() && !self.shard_state.is_downloaded {
             return Some(Request::Download(step.shard_state_artifact.clone()));
         }
@@ -53,7 +59,13 @@ impl Trainer {
 
     /// Decides whether the state after a step is stored before the push.
     pub(super) fn stage_of(&mut self, mut push: Box<Push>) -> Stage {
-        let Some(step) = self.steps.front().filter(|_| self.scenario.has_states) else {
+        let has_returned = self.steps.front().is_some_and(ShardStep::has_donor);
+        if has_returned || !self.returned_states.is_empty() {
+            self.returned_states.insert(push.round + 1, self.state_after_step(push.shard));
+        }
+        let Some(step) =
+            self.steps.front().filter(|_| self.scenario.has_states && !self.verifies())
+        else {
             return Stage::Push(push);
         };
         if self.rng.chance(STORED_SHARE) {

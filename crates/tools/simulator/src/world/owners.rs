@@ -3,7 +3,8 @@
 //! undisturbed run.
 
 use raftgrid_proto::v1::{
-    CancelJob, Command_oneof_kind as Kind, Job, JobChanges, JobPhase, JobRow, ResumeJob, StopJob,
+    CancelJob, Command_oneof_kind as Kind, Job, JobChanges, JobPhase, JobRow, ResumeJob, ScaleJob,
+    StopJob,
 };
 use raftgrid_state_machine::{Rows, RowsError};
 
@@ -45,6 +46,7 @@ impl World {
         let may_return = scenario.is_deterministic
             && !scenario.is_unruly
             && !scenario.changes_arguments
+            && !scenario.is_elastic
             && !scenario.has_quota;
         let kept = self
             .rng
@@ -52,6 +54,10 @@ impl World {
             .copied()
             .filter(|round| may_return && *round < scenario.rounds);
         let is_running = !job.phase.is_over() && job.phase != JobPhase::JOB_PAUSED;
+        if is_running && self.rng.chance(300) {
+            let trainers = self.rng.between(1, scenario.shards.into()) as u32;
+            return Some(Kind::scale_job(ScaleJob { job_id, trainers, ..ScaleJob::default() }));
+        }
         Some(match (kept, is_running, self.rng.below(4)) {
             (Some(round), _, 0) => scenario.submit_branch(round, self.sequence),
             (Some(round), false, 1 | 2) => {

@@ -192,6 +192,8 @@ fn train_parts(train: &TrainSpec) -> Value {
         seed: _,
         verify: _,
         verifies_when_idle: _,
+        spares: _,
+        elastic: _,
         platform: _,
         openblas_coretype: _,
         retain_rounds: _,

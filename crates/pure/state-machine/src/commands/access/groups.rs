@@ -9,7 +9,7 @@ use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::{
     CancelJob, CancelTask, Command_oneof_kind as Kind, DeleteSchedule, FireSchedule, JobSpec,
     Outcome, PauseSchedule, RemoveJob, RequeueTask, ResumeJob, ResumeTask, RetryElements,
-    RetryTask, SetPriority, StopJob, SuspendTask, TaskSpec,
+    RetryTask, ScaleJob, SetPriority, StopJob, SuspendTask, TaskSpec,
 };
 
 use crate::commands::artifacts::artifact_use;
@@ -228,6 +228,7 @@ pub(crate) fn check_target(machine: &Machine<'_>, kind: &Kind) -> Result<(), Fau
         | Kind::set_priority(SetPriority { task_id, .. }) => check_task(machine, group, task_id),
         Kind::cancel_job(CancelJob { job_id, .. })
         | Kind::resume_job(ResumeJob { job_id, .. })
+        | Kind::scale_job(ScaleJob { job_id, .. })
         | Kind::stop_job(StopJob { job_id, .. })
         | Kind::remove_job(RemoveJob { job_id, .. })
         | Kind::retry_elements(RetryElements { job_id, .. }) => check_job(machine, group, job_id),

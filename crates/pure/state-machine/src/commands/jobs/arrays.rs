@@ -40,7 +40,7 @@ pub(crate) fn element_count(spec: &JobSpec) -> u32 {
 
 /// Returns the tasks that one element opens: itself, and the trainers of a job that it stands for.
 pub fn tasks_of_element(spec: &JobSpec) -> u32 {
-    1 + spec.get_array().get_train().trainers
+    1 + spec.get_array().get_train().tasks()
 }
 
 /// Returns how many elements may be open tasks at a time.

@@ -1,5 +1,6 @@
 //! The ends of jobs. It also decides whether a job ends with one of its tasks.
 
+use raftgrid_proto::trainers::{MAIN_SHARD, Role};
 use raftgrid_proto::v1::{JobPhase, JobRow, Phase, RoundPhase, TaskRow, TaskStatus};
 use raftgrid_proto::{outputs, trainers};
 
@@ -78,11 +79,27 @@ pub(crate) fn done(machine: &mut Machine<'_>, mut row: JobRow) -> Result<(), Fau
     if trains && row.open_tasks > 0 {
         row.mut_job().phase = JobPhase::JOB_STORING;
         row.restarts_trainers = true;
-        JobTable::put_and_count(machine, row)?;
-        return Ok(());
+        let row = JobTable::put_and_count(machine, row)?;
+        return stop_idle_tasks(machine, &row);
     }
     let outputs = Outputs::of_job(&machine.rows, &row)?;
     complete_or_fail(machine, row, outputs)
+}
+
+/// With pinned shards, stops the spares and the trainers that haven't joined an elastic job.
+fn stop_idle_tasks(machine: &mut Machine<'_>, job_row: &JobRow) -> Result<(), Fault> {
+    let job = job_row.get_job();
+    if !job.pins_shards {
+        return Ok(());
+    }
+    for row in read::tasks_of_job(&machine.rows, job_row.sequence)? {
+        let is_first_verifier = row.has_verification() && job.comparisons() == 0;
+        let is_essential = trainers::is_essential(job, &row.get_task().task_id);
+        if !(row.has_step || is_first_verifier || is_essential) {
+            lifecycle::stop(machine, row, "the job has its final model")?;
+        }
+    }
+    Ok(())
 }
 
 /// Completes the job if it has its required outputs.
@@ -291,8 +308,8 @@ fn collect_outputs(
     Ok(())
 }
 
-/// The first script that ends makes the model final, and the last one completes the job. No other
-/// trainer can take over from one that fails.
+/// The first script that ends makes the model final, and the last one completes the job. A trainer
+/// that has used up its retries pauses the job.
 fn pinned_trainer_ended(
     machine: &mut Machine<'_>,
     task_row: &TaskRow,
@@ -302,6 +319,13 @@ fn pinned_trainer_ended(
     let job = job_row.mut_job();
     if job.phase.is_over() || job.phase == JobPhase::JOB_PAUSED {
         return Ok(());
+    }
+    let role = trainers::role(job, &task.task_id);
+    let was_dismissed =
+        task.phase == Phase::PHASE_CANCELLED && !trainers::is_essential(job, &task.task_id);
+    if was_dismissed || !matches!(role, Role::Trainer(_)) {
+        let was_last = job.stopped && job_row.open_tasks == 0;
+        return if was_last { done(machine, job_row) } else { Ok(()) };
     }
     if task.status != TaskStatus::COMPLETED {
         let reason = format!("{} failed: {}", task.task_id, task.failure_reason);
@@ -314,7 +338,7 @@ fn pinned_trainer_ended(
         );
         return halt(machine, job_row.sequence, &reason);
     }
-    if trainers::number(&task.task_id) == 0 {
+    if role == Role::Trainer(MAIN_SHARD) {
         job.result_json.clone_from(&task.result_data);
     }
     job.stopped = true;

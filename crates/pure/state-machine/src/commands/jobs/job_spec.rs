@@ -171,7 +171,7 @@ fn check_trainings(machine: &Machine<'_>, spec: &JobSpec) -> Result<(), Fault> {
         groups::check_artifact(machine, group_of(machine.principal), &train.initial_model)?;
         // The states of an origin cost about as much as trainers.
         trainers +=
-            train.trainers.max(if train.origin.is_empty() { 0 } else { train.shards }) as usize;
+            train.tasks().max(if train.origin.is_empty() { 0 } else { train.shards }) as usize;
     }
     if trainers > DAG_TASKS_MAX {
         return Err(invalid(
@@ -266,6 +266,7 @@ fn check_train(machine: &Machine<'_>, train: &TrainSpec) -> Result<(), Fault> {
     }
     check_combine("spec.train.combine", train.get_combine())?;
     sites::check(train)?;
+    round_settings::check_trainers(train)?;
     round_settings::check(train)
 }
 

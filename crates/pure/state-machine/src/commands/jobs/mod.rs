@@ -11,6 +11,7 @@ mod lineage;
 mod outputs;
 pub(crate) mod removal;
 pub(crate) mod resumption;
+pub(crate) mod scaling;
 pub(crate) mod schedules;
 mod step_inputs;
 pub(crate) mod stop;

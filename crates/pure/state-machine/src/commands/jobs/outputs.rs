@@ -53,7 +53,8 @@ impl Outputs {
         tasks.sort_by_key(|row| (is_trusted(job.get_job(), row), row.get_task().revision));
         if job.get_job().pins_shards {
             // The main shard comes last.
-            tasks.sort_by_key(|row| Reverse(trainers::number(&row.get_task().task_id)));
+            tasks
+                .sort_by_key(|row| Reverse(trainers::role(job.get_job(), &row.get_task().task_id)));
         }
         let mut outputs = Self::default();
         for task in &tasks {

@@ -7,6 +7,7 @@
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
 use raftgrid_proto::outputs;
+use raftgrid_proto::trainers::{self, Role};
 use raftgrid_proto::v1::{
     CommandReply, Job, JobChanges, JobPhase, JobRow, JobSpec, Phase, ResumeJob, TaskRow, TaskStatus,
 };
@@ -281,7 +282,9 @@ fn rewind(machine: &mut Machine<'_>, old: &JobRow, changes: &JobChanges) -> Hand
     for task in read::tasks_of_job(&machine.rows, old.sequence)? {
         check_is_resolved(machine, &task)?;
         TaskTable::delete(machine, &task)?;
-        restart(machine, &spec, "", TaskRow { job_sequence: new.sequence, ..task })?;
+        if !is_retired(new.get_job(), &task) {
+            restart(machine, &spec, "", TaskRow { job_sequence: new.sequence, ..task })?;
+        }
     }
     end_reference(
         machine,
@@ -289,6 +292,10 @@ fn rewind(machine: &mut Machine<'_>, old: &JobRow, changes: &JobChanges) -> Hand
         Reference::Job(old.sequence),
     )?;
     Ok(CommandReply { id: job.job_id.clone(), ..machine.ok() })
+}
+
+fn is_retired(job: &Job, row: &TaskRow) -> bool {
+    job.get_spec().has_train() && trainers::role(job, &row.get_task().task_id) == Role::Retired
 }
 
 fn check_is_resolved(machine: &Machine<'_>, row: &TaskRow) -> Result<(), Fault> {
@@ -313,7 +320,7 @@ pub(super) fn restart_tasks(
     let spec = job_row.get_job().get_spec();
     let is_due = |row: &TaskRow| match dag::is_graph(spec) {
         true => row.get_task().status == TaskStatus::FAILED && !row.unneeded,
-        false => tables::is_over(row.get_task()),
+        false => tables::is_over(row.get_task()) && !is_retired(job_row.get_job(), row),
     };
     // The oldest come first, so each step comes after those that it depends on.
     let (due, kept): (Vec<_>, Vec<_>) =

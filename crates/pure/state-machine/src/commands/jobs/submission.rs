@@ -161,11 +161,11 @@ fn digest(spec: &JobSpec) -> Vec<u8> {
 
 /// Returns the ids of the tasks that the job's row lists. A dag may have too many, and an array has
 /// none at first. Their tasks are found with the index `TaskByJob`.
-fn task_ids(spec: &JobSpec) -> Vec<String> {
+pub(super) fn task_ids(spec: &JobSpec) -> Vec<String> {
     if dag::is_graph(spec) || arrays::is_array(spec) {
         Vec::new()
     } else if spec.field_type == TRAIN {
-        (0..spec.get_train().trainers).map(|i| format!("{}/trainer-{i}", spec.name)).collect()
+        (0..spec.get_train().tasks()).map(|i| format!("{}/trainer-{i}", spec.name)).collect()
     } else if let Some(gang) = spec.gang.as_ref() {
         (0..gang.max_members).map(|i| format!("{}/member-{i}", spec.name)).collect()
     } else {
@@ -231,7 +231,7 @@ pub(super) fn make_job(
     Ok(JobTable::put_and_count(machine, row)?)
 }
 
-fn make_tasks(
+pub(super) fn make_tasks(
     machine: &mut Machine<'_>,
     spec: &JobSpec,
     sequence: u64,
@@ -239,6 +239,7 @@ fn make_tasks(
 ) -> Result<(), Fault> {
     let task_data =
         if spec.field_type == TRAIN { trainer_data(spec)? } else { spec.task_data.clone() };
+    let principal = JobTable::get(machine, sequence)?.take_job().principal;
     for (index, task_id) in ids.into_iter().enumerate() {
         let member = spec.gang.as_ref().map(|gang| GangMember {
             index: index as u32,
@@ -256,7 +257,7 @@ fn make_tasks(
             task_data: task_data.clone(),
             spec: own,
             parent_task_id: String::new(),
-            principal: machine.principal.to_owned(),
+            principal: principal.clone(),
             job: (spec.name.clone(), sequence),
             element: None,
             predecessor: None,

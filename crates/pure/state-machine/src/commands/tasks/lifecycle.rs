@@ -4,6 +4,7 @@
 //! A task that ends may end its job, and a job that ends stops its tasks. So this module and
 //! `job_end` call each other.
 
+use raftgrid_proto::trainers;
 use raftgrid_proto::v1::{
     AttemptEnd, GangFailure, JobPhase, JobRow, Phase, RetryWindow, StopFor, TaskRow, TaskStatus,
 };
@@ -41,6 +42,9 @@ fn close_lease(
     attempts::ended(machine, row, end, reason)?;
     row.open_epoch = 0;
     row.ready = false;
+    row.has_step = false;
+    row.must_restart = false;
+    row.verification.clear();
     row.model_given = false;
     row.model_given_version = 0;
     row.model_given_position = 0;
@@ -154,7 +158,10 @@ fn job_has_ended(machine: &Machine<'_>, row: &TaskRow) -> Result<bool, Fault> {
     let job = JobTable::get(machine, row.job_sequence)?;
     let is_unneeded =
         row.get_task().get_spec().auxiliary && !dag::idle_auxiliaries(machine, &job)?.is_empty();
-    Ok(is_unneeded || !starts_tasks(&job))
+    let is_dispensable = job.get_job().pins_shards
+        && job.get_job().stopped
+        && !trainers::is_essential(job.get_job(), &row.get_task().task_id);
+    Ok(is_unneeded || is_dispensable || !starts_tasks(&job))
 }
 
 fn starts_tasks(job: &JobRow) -> bool {

@@ -7,16 +7,17 @@ use raftgrid_proto::exit_code;
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::{ID_BYTES_MAX, RESULT_BYTES_MAX};
 use raftgrid_proto::v1::{
-    CommandReply, ExpireLease, LastReport, Outcome, Phase, ReportResult, TaskRow, TaskStatus,
+    Assign, Assignment, CommandReply, ExpireLease, LastReport, Outcome, Phase, ReportResult,
+    StopFor, TaskRow, TaskStatus,
 };
 
-use super::lifecycle::{Interruption, complete, interrupt, user_failure};
-use super::{black_holes, task_outputs};
+use super::lifecycle::{Interruption, complete, interrupt, stopped, user_failure};
+use super::{black_holes, launch, task_outputs};
 use crate::attempts;
 use crate::commands::access::groups;
 use crate::commands::cluster::suspicion;
 use crate::commands::lookup;
-use crate::commands::training::script_problems;
+use crate::commands::training::{script_problems, verifications};
 use crate::error::{Fault, Handled};
 use crate::limits::{NODE_FAILURES_FREE, NOTE_BYTES_MAX};
 use crate::machine::Machine;
@@ -105,12 +106,34 @@ pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handl
     let log_artifact = reported_artifact(machine, &row, &command.log_artifact)?;
     attempts::logged(&mut row, &log_artifact);
     attempts::measured(&mut row, command.measurement.as_ref());
-    if command.final_status == TaskStatus::COMPLETED {
+    verifications::note_end(machine, &row)?;
+    let has_completed = command.final_status == TaskStatus::COMPLETED;
+    if row.must_restart || (row.has_verification() && has_completed) {
+        restart_in_place(machine, row)?;
+    } else if has_completed {
         record_success(machine, row, command)?;
     } else {
         record_failure(machine, row, command)?;
     }
     Ok(reply)
+}
+
+/// Starts the next attempt of a trainer on the same node, so that no other job gets its slot. If
+/// that node takes no more tasks, the trainer waits for another one.
+fn restart_in_place(machine: &mut Machine<'_>, mut row: TaskRow) -> Result<(), Fault> {
+    let task = row.get_task();
+    let assignment = Assignment {
+        task_id: task.task_id.clone(),
+        node_id: task.assigned_node_id.clone(),
+        ..Assignment::default()
+    };
+    if task.phase != Phase::PHASE_STOPPING {
+        row.stop_for = StopFor::STOP_FOR_REQUEUE;
+        row.mut_task().failure_reason = "a verification needs a process of its own".to_owned();
+    }
+    stopped(machine, row, "")?;
+    let assign = Assign { assignments: vec![assignment].into(), ..Assign::default() };
+    machine.try_as("", |inner| launch::assign(inner, &assign)).map(drop)
 }
 
 /// Completes the task with the outputs of this attempt, or runs it again if one of them is gone.

@@ -52,8 +52,13 @@ fn against_syncing(job: &Job, goodput: &Goodput) -> Advice {
 fn against_waiting(job: &Job) -> Option<Advice> {
     let train = job.get_spec().get_train();
     let shards = train.shards;
-    if shards == 1 || job.pins_shards {
+    if shards == 1 || train.elastic {
         return None;
+    }
+    if job.pins_shards {
+        let text =
+            "to go on without a slow or lost trainer, use --elastic; the bits will then vary";
+        return train.sites.is_empty().then(|| advice("elastic", text.to_owned()));
     }
     if !shards.is_multiple_of(train.trainers) {
         let text = format!("for an even load, use --trainers that divide the {shards} shards");

@@ -98,6 +98,7 @@ fn entry(row: &ContributionRow) -> LedgerEntry {
         digest: row.digest.clone(),
         weight_bits: description.weight_bits,
         rows: description.rows.clone(),
+        batches: description.batches.clone(),
         loss: metrics["loss"].as_number().map(ToString::to_string).unwrap_or_default(),
         norm: description.norm,
         ..LedgerEntry::default()

@@ -22,7 +22,7 @@ use crate::tables::JobTable;
 use crate::text_limits::cut;
 
 /// Seals a round with at least its minimum of contributions. A job without a deadline or sites
-/// needs its quorum.
+/// needs its quorum, unless it is elastic.
 pub(crate) fn seal(machine: &mut Machine<'_>, command: &SealRound) -> Handled {
     let job_row = train_job(machine, &command.job_id)?;
     let mut round = find_round(machine, &job_row, command.round)?;
@@ -33,8 +33,8 @@ pub(crate) fn seal(machine: &mut Machine<'_>, command: &SealRound) -> Handled {
         RoundPhase::ROUND_OPEN => require_running(job_row.get_job().phase, &command.job_id)?,
     }
     let policy = RoundPolicy::from_job(&job_row);
-    let is_absence =
-        command.sites_are_away && !job_row.get_job().get_spec().get_train().sites.is_empty();
+    let has_sites = !job_row.get_job().get_spec().get_train().sites.is_empty();
+    let is_absence = command.trainers_are_away && (has_sites || policy.is_elastic);
     let needed =
         if policy.deadline_ms == 0 && !is_absence { policy.quorum } else { policy.minimum };
     if policy.deadline_ms > 0 && !is_absence {

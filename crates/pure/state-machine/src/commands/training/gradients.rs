@@ -8,6 +8,7 @@ use raftgrid_proto::limits::{
     ID_BYTES_MAX, METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX, REPLAYED_ROUNDS_MAX,
     SKETCH_BYTES_MAX, SLICE_PORT_BYTES_MAX, SYNC_MESSAGE_BYTES_MAX,
 };
+use raftgrid_proto::trainers::Role;
 use raftgrid_proto::v1::{
     ArtifactRow, ArtifactState, CommandReply, CommitGradient, Comparisons, ContributionRow,
     Finding, FindingKind, JobPhase, JobRow, LedgerHead, Outcome, RefusedResult, RejectGradient,
@@ -18,7 +19,7 @@ use raftgrid_proto::{platforms, trainers};
 use super::rounds::{record_fingerprint, train_job};
 use super::trainers::trainer_of;
 use super::{
-    archive, assignment_holder, assignments, disputes, kept_rounds, offers, pinned_shards,
+    archive, assignment_holder, assignments, disputes, elastic, kept_rounds, offers, pinned_shards,
     quarantine, rounds, row_cursors, shard_states, sketches,
 };
 use crate::commands::artifacts::uploads;
@@ -71,6 +72,10 @@ impl Ledger {
     /// Returns why the attempt may not contribute to its shard, or `None` if it may.
     fn check_lease_holder(&self, machine: &Machine<'_>) -> Result<Option<String>, Fault> {
         let shard = self.attempt.shard;
+        if self.task_row.has_verification() {
+            let is_new = self.contribution.digest.is_empty();
+            return Ok(is_new.then(|| "this attempt only verifies a step".to_owned()));
+        }
         if !trainers::may_compute(self.job_row.get_job(), self.task_row.get_task(), shard) {
             return Ok(Some(format!("shard {shard} belongs to another site or trainer")));
         }
@@ -172,6 +177,7 @@ fn check(command: &CommitGradient) -> Result<(), Fault> {
     check_bytes("sync_message", description.sync_message.len(), SYNC_MESSAGE_BYTES_MAX)?;
     let holder_bytes = description.get_state_holder().compute_size() as usize;
     check_bytes("state_holder", holder_bytes, SLICE_PORT_BYTES_MAX)?;
+    check_bytes("batches", description.get_batches().compute_size() as usize, ID_BYTES_MAX)?;
     check_bytes("sketch", description.sketch.len(), SKETCH_BYTES_MAX)?;
     check_bytes("shard_state_artifact", description.shard_state_artifact.len(), ID_BYTES_MAX)
 }
@@ -253,7 +259,10 @@ fn is_state_of_pinned_shard(
     command: &CommitGradient,
 ) -> bool {
     let has_state = !command.get_description().shard_state_artifact.is_empty();
-    job_row.get_job().pins_shards && row.task_id == command.task_id && has_state
+    let job = job_row.get_job();
+    job.pins_shards
+        && trainers::role(job, &command.task_id) == Role::Trainer(row.shard)
+        && has_state
 }
 
 /// Accepts the first gradient of a shard, unless it is too late for its round.
@@ -373,6 +382,7 @@ fn count_accepted(machine: &mut Machine<'_>, mut ledger: Ledger) -> Result<(), F
     ledger.record_answer(machine)?;
     ledger.round.accepted += 1;
     ledger.round.without_data += u32::from(weight == 0.0);
+    elastic::note_accepted(&ledger.job_row, &mut ledger.round, &ledger.contribution);
     rounds::seal_at_quorum(&ledger.job_row, &mut ledger.round, machine.now_ms());
     clear_failures(machine, &ledger.task_row)?;
     let pause = pinned_shards::beyond_limit(&ledger.job_row, &ledger.round);
@@ -456,8 +466,10 @@ fn compare(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledg
     if is_first && is_same_platform && !ledger.job_row.get_job().pins_shards {
         vote(machine, command, &mut ledger, agrees)?;
     }
+    let first_round = ledger.job_row.get_job().first_round;
     // The state before the first round is that of a new script, which has nothing to forget.
-    let has_tested_a_state = u64::from(ledger.contribution.first_state().age) <= command.round;
+    let has_tested_a_state =
+        first_round + u64::from(ledger.contribution.first_state().age) <= command.round;
     if agrees && has_tested_a_state {
         ledger.job_row.restore_position = machine.position.get();
     }

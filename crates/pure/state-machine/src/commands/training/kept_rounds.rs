@@ -30,6 +30,7 @@ pub(super) fn add(
     contributions: &[ContributionRow],
 ) -> Result<(), Fault> {
     add_states(machine, job_row, contributions)?;
+    add_returned_shards(machine, job_row, contributions)?;
     let job = job_row.get_job();
     let mut row = KeptRoundRow {
         round: job.rounds_committed,
@@ -43,23 +44,58 @@ pub(super) fn add(
         ..KeptRoundRow::default()
     };
     for shard in 0..job.get_spec().get_train().shards {
-        let earlier;
-        let last = match of_shard(contributions, shard) {
-            Some(last) => last,
+        row.shards.push(match of_shard(contributions, shard) {
+            Some(last) => kept_shard(last),
             None => {
-                earlier = views::previous_contribution(&machine.rows, job_row, row.round, shard)?;
-                &earlier
+                let last = views::previous_contribution(&machine.rows, job_row, row.round, shard)?;
+                if job.is_elastic() { absent_shard(&last) } else { kept_shard(&last) }
             }
-        };
-        let state = newest_state(last).filter(|(after_round, _)| *after_round == last.round);
-        let is_missing = state.is_none();
-        let state_artifact = state.unwrap_or_default().1.to_owned();
-        row.shards.push(KeptShard {
-            state_artifact,
-            is_missing,
-            after_round: last.round,
-            ..KeptShard::default()
         });
+    }
+    put(machine, job_row, &row);
+    Ok(())
+}
+
+fn kept_shard(last: &ContributionRow) -> KeptShard {
+    let state = newest_state(last).filter(|(after_round, _)| *after_round == last.round);
+    KeptShard {
+        state_artifact: state.unwrap_or_default().1.to_owned(),
+        is_missing: state.is_none(),
+        after_round: last.round,
+        ..KeptShard::default()
+    }
+}
+
+fn absent_shard(last: &ContributionRow) -> KeptShard {
+    let state_artifact = last.newest_state().artifact.to_owned();
+    KeptShard { state_artifact, is_absent: true, ..KeptShard::default() }
+}
+
+/// Gives the committed round the states with which shards have returned to it, so that their steps
+/// can be replayed. The caller writes the job.
+fn add_returned_shards(
+    machine: &mut Machine<'_>,
+    job_row: &mut JobRow,
+    contributions: &[ContributionRow],
+) -> Result<(), Fault> {
+    let job = job_row.get_job();
+    let round = job.rounds_committed - 1;
+    // The origin of a job never changes.
+    if !job.is_elastic() || round == job.first_round {
+        return Ok(());
+    }
+    let Some(mut row) = read::kept_round(&machine.rows, job_row.sequence, round)? else {
+        return Ok(());
+    };
+    forget(job_row, &row);
+    let reference = Reference::KeptRound(job_row.sequence, round);
+    for (shard, kept) in (0..).zip(row.shards.iter_mut()).filter(|(_, kept)| kept.is_absent) {
+        let state = of_shard(contributions, shard).map(ContributionRow::first_state);
+        if let Some(state) = state.filter(|state| state.age == 1 && !state.is_outdated) {
+            end_reference(machine, &kept.state_artifact, reference)?;
+            state.artifact.clone_into(&mut kept.state_artifact);
+            kept.is_absent = false;
+        }
     }
     put(machine, job_row, &row);
     Ok(())
@@ -106,7 +142,7 @@ fn of_shard(contributions: &[ContributionRow], shard: u32) -> Option<&Contributi
 /// Returns the newest stored state that a contribution names, and the round of the step that made
 /// it.
 fn newest_state(row: &ContributionRow) -> Option<(u64, &str)> {
-    let state = row.state_for_other_program();
+    let state = Some(row.state_for_other_program()).filter(|state| !state.is_outdated)?;
     Some((row.round.checked_sub(state.age.into())?, state.artifact))
 }
 

@@ -16,8 +16,8 @@ use super::hyperparameters::{check_combine, check_optimizer};
 use super::rounds::{record_fingerprint, train_job};
 use super::trainers::trainer_of;
 use super::{
-    archive, curves, disputes, goodput, kept_rounds, offers, origins, pinned_shards, round_times,
-    rounds, shard_states, skipped_steps,
+    archive, curves, disputes, elastic, goodput, kept_rounds, offers, origins, pinned_shards,
+    round_times, rounds, shard_states, skipped_steps, verifications,
 };
 use crate::commands::access::group_quotas;
 use crate::commands::artifacts::artifact_deletion::{self, UPDATE_KIND};
@@ -171,10 +171,8 @@ fn commit_first(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: J
     check_optimizer("optimizer", command.get_optimizer())?;
     check_combine("combine", command.get_combine())?;
     set_combine(&mut job_row, command)?;
-    if command.pins_shards {
-        pinned_shards::check(&job_row, command)?;
-        job_row.mut_job().pins_shards = true;
-    }
+    pinned_shards::check(&job_row, command)?;
+    job_row.mut_job().pins_shards = command.pins_shards;
     let receipts = command.get_model_receipts();
     let model = commit_artifact(
         machine,
@@ -252,8 +250,7 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
     round.metrics_json = command.metrics_json.clone();
     round.committed_at_ms = machine.now_ms();
     round.committed_position = machine.position.get();
-    round.replayed_rounds =
-        contributions.iter().map(|row| row.get_description().replayed_rounds).max().unwrap_or(0);
+    round.replayed_rounds = shard_states::longest_replay(machine, &job_row, &contributions)?;
     offers::release_holders(machine, job_row.sequence, &mut contributions);
     round_times::record(job_row.mut_job(), &round, &contributions, command.sum_ms);
     goodput::record(&machine.rows, &mut job_row, &round, &contributions)?;
@@ -355,8 +352,9 @@ fn advance(
         let transient_bytes = history::transient_bytes(machine, &job_row, model, state)?;
         group_quotas::pause_if_exceeded(machine, job_row.mut_job(), transient_bytes)?;
     }
-    JobTable::put_and_count(machine, job_row)?;
-    Ok(())
+    verifications::after_commit(machine, &mut job_row, contributions)?;
+    let job_row = JobTable::put_and_count(machine, job_row)?;
+    elastic::restart_absent_trainers(machine, &job_row, contributions)
 }
 
 /// Updates the numbers that the audit compares with the ledger, and those that people see.

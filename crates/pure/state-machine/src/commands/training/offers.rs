@@ -13,7 +13,7 @@ use raftgrid_proto::v1::{
 };
 
 use super::rounds::{self, train_job};
-use super::{assignments, disputes, row_cursors, shard_states};
+use super::{assignments, disputes, elastic, row_cursors, shard_states};
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::ledger::WITHDRAWN;
@@ -122,6 +122,7 @@ pub(crate) fn withdraw(machine: &mut Machine<'_>, command: &WithdrawGradient) ->
     job_row.mut_job().accepted -= 1;
     round.accepted -= 1;
     round.without_data -= u32::from(f64::from_bits(offered.get_description().weight_bits) == 0.0);
+    elastic::note_withdrawn(&mut round, shard);
     round.phase = RoundPhase::ROUND_OPEN;
     round.sealed_by = String::new();
     round.sealed_at_ms = 0;

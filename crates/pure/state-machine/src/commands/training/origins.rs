@@ -108,6 +108,10 @@ impl Origin {
                 ));
             }
         }
+        if old.elastic != train.elastic {
+            let why = format!("must be {}, as in job {id}", old.elastic);
+            return Err(invalid("spec.train.elastic", why));
+        }
         if train.rounds <= round {
             return Err(invalid(
                 "spec.train.rounds",

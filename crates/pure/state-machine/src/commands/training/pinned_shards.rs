@@ -1,5 +1,5 @@
-//! Jobs in which trainer i computes only shard i, because their script is a loop that only runs
-//! forward (decision 0071). Such a job needs all its trainers, and ends with its script.
+//! Jobs in which a process computes only one shard, because their script is a loop that only runs
+//! forward (decision 0071). Such a job ends with its script.
 
 use raftgrid_proto::v1::{
     Combine, CommitModel, ContributionRow, JobPhase, JobRow, RoundPhase, RoundRow,
@@ -14,12 +14,17 @@ use crate::round_policy::RoundPolicy;
 pub(super) fn check(job_row: &JobRow, first_model: &CommitModel) -> Result<(), Fault> {
     let job = job_row.get_job();
     let train = job.get_spec().get_train();
+    if !first_model.pins_shards {
+        let why = "needs raftgrid.Run; with job.rounds(), use --quorum";
+        return if train.elastic { Err(invalid("--elastic", why)) } else { Ok(()) };
+    }
     let is_mean = |it: &Combine| ["", "mean"].contains(&it.get_strategy()) && it.clip_norm == 0.0;
     let sends_weights = first_model.get_optimizer().algorithm == "average";
-    let why = if train.trainers != train.shards {
+    let why = if train.trainers != train.shards && !train.elastic {
         "needs one trainer for each shard; leave out --trainers"
-    } else if RoundPolicy::from_job(job_row).closes_early() {
-        "needs all shards in each round; leave out --quorum and --min-contributions"
+    } else if RoundPolicy::from_job(job_row).closes_early() && !train.elastic {
+        "needs all shards in each round; leave out --quorum and --min-contributions, or \
+         use --elastic"
     } else if train.private {
         "stores its random generators in the cluster; use job.rounds() in a private job"
     } else if sends_weights && !is_mean(job.get_combine()) {

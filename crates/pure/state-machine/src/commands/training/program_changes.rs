@@ -26,7 +26,9 @@ pub(crate) fn apply(
             // Its trainer has ended, so it will be withdrawn.
             last = before(job.rounds_committed)?;
         }
-        let must_replay = last.state_for_other_program().age > 0;
+        let has_donor = last.round < job.rounds_committed
+            && views::was_absent(&machine.rows, job_row, job.rounds_committed, shard)?;
+        let must_replay = last.state_for_other_program().age > 0 && !has_donor;
         if must_replay && !raftgrid_base::mutant::on("replay_with_new_arguments") {
             let id = &job.job_id;
             let way_out = match job.kept_rounds.last() {

@@ -83,6 +83,7 @@ pub(crate) fn reopen(machine: &mut Machine<'_>, job_row: &JobRow) -> Result<(), 
     };
     assignments::take(machine, sequence, &mut round)?;
     round.opened_at_ms = machine.now_ms();
+    round.pace.clear();
     round.resumed_position = machine.position.get();
     for mut row in read::contributions(&machine.rows, sequence, round.round)? {
         row.refused.retain(|refused| refused.outcome == MISMATCH);

@@ -54,7 +54,33 @@ pub(super) fn inherit(
         stored.artifact.clone_into(&mut description.shard_state_artifact);
         description.replayed_rounds = age as u32;
     }
+    let artifact = description.get_shard_state_artifact();
+    description.has_outdated_state =
+        if views::was_absent(&machine.rows, job_row, command.round, command.shard)? {
+            artifact == stored.artifact
+        } else {
+            stored.is_outdated && artifact == stored.artifact
+        };
     Ok(description)
+}
+
+/// Returns how many rounds a new trainer may have to repeat, once the open round is committed with
+/// these contributions.
+pub(super) fn longest_replay(
+    machine: &Machine<'_>,
+    job_row: &JobRow,
+    contributions: &[ContributionRow],
+) -> Result<u32, Fault> {
+    let accepted = contributions.iter().filter(|row| !row.digest.is_empty());
+    let mut states = accepted.map(ContributionRow::first_state);
+    let longest = states.clone().map(|state| state.age).max().unwrap_or(0);
+    if states.any(|state| !state.is_outdated) {
+        return Ok(longest);
+    }
+    // It starts from the state of a shard that has left.
+    let before = job_row.get_job().rounds_committed.saturating_sub(1);
+    let round = read::round(&machine.rows, job_row.sequence, before)?;
+    Ok(round.map_or(longest, |round| round.replayed_rounds + 1))
 }
 
 /// Records the state after the step of `accepted`, unless the shard has a newer one. A worker sends

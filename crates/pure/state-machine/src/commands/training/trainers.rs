@@ -8,7 +8,7 @@ use raftgrid_proto::v1::{
 };
 
 use super::assignment_holder::{is_same_attempt, is_working_on};
-use super::{assignments, disputes, rounds};
+use super::{assignments, disputes, rounds, verifications};
 use crate::attempts;
 use crate::commands::jobs::job_phase::require_running;
 use crate::commands::jobs::job_types::TRAIN;
@@ -29,6 +29,9 @@ pub(crate) fn ready(machine: &mut Machine<'_>, command: &TrainerReady) -> Handle
     }
     if row.ready && !command.model_given {
         return Ok(machine.existing(row.get_task().revision));
+    }
+    if !row.ready {
+        row.verification = verifications::before_first_return(machine, &row)?.into();
     }
     row.ready = true;
     attempts::ready(machine, &mut row);
@@ -65,6 +68,9 @@ pub(crate) fn assign_shards(machine: &mut Machine<'_>, command: &AssignShards) -
     }
     for assignment in command.get_assignments() {
         assign_one(machine, &job_row, &round, &mut kept, assignment)?;
+        if job_row.get_job().pins_shards {
+            bind_process(machine, &assignment.task_id)?;
+        }
     }
     if kept.len() > ROUND_ASSIGNMENTS_MAX {
         return Err(invalid("assignments", format!("a round has at most {ROUND_ASSIGNMENTS_MAX}")));
@@ -79,6 +85,18 @@ pub(crate) fn assign_shards(machine: &mut Machine<'_>, command: &AssignShards) -
         JobTable::put(machine, job_row);
     }
     Ok(machine.ok())
+}
+
+/// Records that the process of a trainer has its pinned shard.
+fn bind_process(machine: &mut Machine<'_>, task_id: &str) -> Result<(), Fault> {
+    let trainer = lookup::task(machine, task_id)?;
+    if trainer.has_verification() {
+        return Err(precondition(format!("{task_id} verifies a step")));
+    }
+    if !trainer.has_step {
+        TaskTable::put(machine, TaskRow { has_step: true, ..trainer })?;
+    }
+    Ok(())
 }
 
 fn is_open(machine: &Machine<'_>, assignment: &ShardAssignment) -> Result<bool, Fault> {

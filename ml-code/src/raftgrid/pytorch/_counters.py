@@ -1,0 +1,89 @@
+"""The numbers that a loop changes with each update: learning rates, the steps of schedulers, and
+counters in `Run.state`. A trainer that skips batches takes them from one that hasn't."""
+
+from __future__ import annotations
+
+import json
+import numbers
+import zlib
+from typing import Any, Dict, Iterator, Mapping, Optional, Tuple
+
+import torch
+
+from .._common.limits import COUNTERS_BYTES_MAX
+from ._declared import Declared
+
+Numbers = Dict[str, Any]
+"""By a checksum of their paths."""
+_STATE = "run.state"
+
+
+class Counters:
+    def __init__(self, declared: Declared) -> None:
+        self._declared = declared
+        self._marked: Numbers = {}
+
+    def mark(self) -> None:
+        """Call it at the start of a step."""
+        self._marked = self._read()
+
+    def changed(self) -> Optional[Numbers]:
+        """Returns those that differ from the mark, or None if they don't fit into a message."""
+        new = {key: value for key, value in self._read().items() if self._marked.get(key) != value}
+        return new if len(json.dumps(new)) <= COUNTERS_BYTES_MAX else None
+
+    def load(self, new: Mapping[str, Any]) -> None:
+        for name, tree in self._trees().items():
+            has_changed = False
+            for key, parent, item in list(_leaves(tree, name)):
+                if key in new and new[key] != _plain(parent[item]):
+                    _assign(parent, item, new[key])
+                    has_changed = True
+            if has_changed and name in self._declared.schedulers:
+                self._declared.schedulers[name].load_state_dict(tree)
+
+    def _read(self) -> Numbers:
+        leaves = (leaf for name, tree in self._trees().items() for leaf in _leaves(tree, name))
+        return {key: _plain(parent[item]) for key, parent, item in leaves}
+
+    def _trees(self) -> Dict[str, Any]:
+        declared = self._declared
+        return {
+            **{name: each.state_dict() for name, each in declared.schedulers.items()},
+            _STATE: declared.values.items,
+            "param groups": [optimizer.param_groups for optimizer in declared.optimizers],
+        }
+
+
+def _leaves(tree: Any, path: str) -> Iterator[Tuple[str, Any, Any]]:
+    """Yields the key of each number or tuple of numbers, its container, and its index there."""
+    is_history = isinstance(tree, list) and path.startswith(_STATE)
+    if is_history or not isinstance(tree, (dict, list)):
+        return
+    for item, value in tree.items() if isinstance(tree, dict) else enumerate(tree):
+        own_path = f"{path}/{item}"
+        if _is_numeric(value):
+            yield f"{zlib.crc32(own_path.encode()):x}", tree, item
+        else:
+            yield from _leaves(value, own_path)
+
+
+def _is_numeric(value: Any) -> bool:
+    if type(value) is tuple:  # such as the betas of Adam, which OneCycleLR changes
+        return all(isinstance(each, numbers.Real) for each in value)
+    if type(value) is torch.Tensor:
+        return value.ndim == 0 and not value.requires_grad and not value.is_complex()
+    return isinstance(value, numbers.Real)
+
+
+def _plain(value: Any) -> Any:
+    if isinstance(value, tuple):
+        return list(map(_plain, value))
+    return value.item() if hasattr(value, "item") else value
+
+
+def _assign(parent: Any, item: Any, value: Any) -> None:
+    if isinstance(parent[item], torch.Tensor):
+        parent[item].fill_(value)
+    else:
+        parent[item] = tuple(value) if isinstance(value, list) else value

@@ -1,0 +1,61 @@
+"""Finds the state from which a new process continues its shard."""
+
+from __future__ import annotations
+
+from typing import List, NamedTuple, Optional
+
+from .._common.limits import STATE_DOWNLOADS_MAX
+from .._generated import exit_code
+from .._trainer.backend import Backend, StateIsGone, StepInfo, with_closing_messages
+from .._trainer.snapshot import Snapshot
+from ._journal import Journal
+from ._parts import Parts
+
+
+class Start(NamedTuple):
+    steps: List[StepInfo]
+    """The committed steps since the state, and then the assigned one."""
+    journal: Journal
+    held: Optional[Snapshot] = None
+    """The file of the journal, if it is this shard's, and the cluster may lack it."""
+    outdated: Optional[Parts] = None
+    """If the journal is a donor's: this shard's own last state, which may be empty."""
+
+
+def next_step(backend: Backend) -> StepInfo:
+    """Raises SystemExit if the task must stop."""
+    step = backend.next_step()
+    if step is None:
+        raise SystemExit(exit_code.CANCELLED)
+    return step
+
+
+def find(backend: Backend) -> Start:
+    """Waits for the first step of this process, and downloads its state."""
+    for _ in range(STATE_DOWNLOADS_MAX - 1):
+        step = next_step(backend)
+        try:
+            return _download(backend, step)
+        except StateIsGone:
+            if step.gradient_digest:  # it is too late for this verification
+                return Start([step._replace(must_restart=True)], Journal(step.round, {}))
+    return _download(backend, next_step(backend))
+
+
+def _download(backend: Backend, step: StepInfo) -> Start:
+    source = step.donor or step
+    held = backend.get_held_state(source.held_state) if source.held_state else None
+    if held:
+        start = Start([step], Journal.from_file(step.round, held))
+    else:
+        start = Start(with_closing_messages([*source.replay, step]), _stored(backend, source))
+    if step.donor is None:
+        return start._replace(held=held)
+    return start._replace(outdated=_stored(backend, step).state)
+
+
+def _stored(backend: Backend, step: StepInfo) -> Journal:
+    if not step.shard_state_artifact:
+        return Journal(step.stored_round, {})
+    file = backend.get_state(step.shard_state_artifact, step.shard)
+    return Journal.from_file(step.stored_round, file)
