@@ -77,7 +77,7 @@ class Rows(Dataset):
 class Stream(IterableDataset):
     """Every S-th row of a stream. Each shard reads all of it."""
 
-    def __init__(self, dataset: Any, shard: int, num_shards: int, is_even: bool) -> None:
+    def __init__(self, dataset: Any, shard: int, num_shards: int, is_even: bool = False) -> None:
         self.dataset = dataset
         self._is_even = is_even
         self._shard = shard

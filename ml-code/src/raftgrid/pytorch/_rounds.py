@@ -118,7 +118,7 @@ class Rounds:
             return True
         return self.journal.round == self.round and self._is_own_state and bool(self.journal.state)
 
-    def pace(self, updates: int, every: int) -> Optional[Message]:
+    def pace(self, updates: int, done_share: float) -> Optional[Message]:
         """Call it after an update in an elastic job, outside of a delay. If the step ends here, it
         returns a message with the position at which the next one begins."""
         step = self._step
@@ -138,7 +138,7 @@ class Rounds:
             return None
         elapsed_s = self.stopwatch.elapsed_s
         return self._island.from_first(
-            lambda: self._pace.if_late(step.round, updates / every, elapsed_s)
+            lambda: self._pace.if_late(step.round, done_share, elapsed_s)
         )
 
     def load_model(self) -> None:

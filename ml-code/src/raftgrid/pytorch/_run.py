@@ -3,7 +3,18 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Tuple, TypeVar
+from typing import (
+    Any,
+    Callable,
+    Dict,
+    Generator,
+    Iterable,
+    Iterator,
+    List,
+    Optional,
+    Tuple,
+    TypeVar,
+)
 
 from .._common.limits import EMPTY_LOOPS_MAX
 from .._trainer.backend import BatchSpan
@@ -269,7 +280,7 @@ class Run(Shard):
         cursor = self._open(loader, loop)
         self._cursor = cursor
         try:
-            yield from self._train(cursor, loop, _length(loader))
+            pace = yield from self._train(cursor, loop, _length(loader))
         finally:
             if self._rounds is not None:
                 self._rounds.await_push()
@@ -277,7 +288,7 @@ class Run(Shard):
             if self._cursor is cursor:
                 self._cursor = None
                 self._pending_state = None
-        self._sync(Kind.EPOCH)
+        self._end_step(Kind.EPOCH, cursor, pace)
         if len(self._scopes) == 1 and self._own_resume is not None:
             self._own_resume.note_end_of_pass()
             self._end_loop(self._place(loop, cursor))
@@ -317,7 +328,10 @@ class Run(Shard):
                 "run.batches would skip the finished steps again: remove the script's own resume"
             )
 
-    def _train(self, cursor: Cursor, loop: _Path, length: Optional[int]) -> Iterator[Any]:
+    def _train(
+        self, cursor: Cursor, loop: _Path, length: Optional[int]
+    ) -> Generator[Any, None, Optional[Message]]:
+        """Returns a pace if the pass ends early."""
         has_synced = False
         while not self._has_ended:
             state = None
@@ -328,7 +342,7 @@ class Run(Shard):
             try:
                 batch = next(cursor)
             except StopIteration:
-                return
+                return None
             self._pending_state = state
             self.position = cursor.fetched - 1
             self._pass = self._pass._replace(used=cursor.fetched)
@@ -344,30 +358,39 @@ class Run(Shard):
             if not self._declared.optimizers:
                 self._updates += 1
             self._merge_if_due()
-            has_synced = cursor.fetched != length and self._sync_if_due(cursor)
+            is_last = cursor.fetched == length
+            is_due = self._updates >= self._every
+            pace = None if is_last or is_due else self._pace(cursor, length)
+            if pace is not None and pace.kind is Kind.EPOCH:
+                return pace
+            has_synced = pace is not None or (is_due and not is_last)
+            if has_synced:
+                self._end_step(Kind.STEPS, cursor, pace)
+        return None
 
-    def _sync_if_due(self, cursor: Cursor) -> bool:
-        """Call it between two batches. Returns whether it has synced."""
-        if self._updates >= self._every:
-            self._sync(Kind.STEPS, counters=self._changed_counters())
-            return True
-        pace = self._pace()
-        if pace is None or pace.counters is None or pace.position <= cursor.fetched:
-            return False
+    def _end_step(self, kind: Kind, cursor: Cursor, pace: Optional[Message]) -> None:
+        """pace: of a shard that is ahead. This one then skips to its position."""
+        if pace is None:
+            self._sync(kind, counters=self._changed_counters())
+            return
         self._warn_once(
             "this trainer is behind the others, so it skips batches: "
             "count them with run.position or in run.state, and not with enumerate"
         )
-        self._sync(Kind.STEPS, pace.position - cursor.fetched, pace.counters)
+        self._sync(kind, pace.position - cursor.fetched, pace.counters)
         cursor.skip_to(pace.position)
-        self._counters.load(pace.counters)
-        return True
+        self._counters.load(pace.counters or {})
 
-    def _pace(self) -> Optional[Message]:
+    def _pace(self, cursor: Cursor, length: Optional[int]) -> Optional[Message]:
+        """Returns the message of a shard that is ahead, if this step must end early."""
         has_updated = self._updates > 0 and (self._has_stepped or not self._declared.optimizers)
         if self._rounds is None or not self._is_elastic or not has_updated or self._awaits_merge:
             return None
-        return self._rounds.pace(self._updates, self._every)
+        first = self._synced_position
+        share_of_pass = (cursor.fetched - first) / max(length - first, 1) if length else 0.0
+        pace = self._rounds.pace(self._updates, max(self._updates / self._every, share_of_pass))
+        can_skip = pace is not None and pace.counters is not None and pace.position > cursor.fetched
+        return pace if can_skip else None
 
     def _changed_counters(self) -> Optional[Numbers]:
         if not self._is_elastic:

@@ -143,3 +143,58 @@ fn a_missing_kernel_is_found_in_the_reason_of_a_failure() {
     }));
     assert_eq!(world.job(JOB).nondeterministic_operation, "put_");
 }
+
+#[test]
+fn one_trainer_restarts_in_its_slot_to_verify_the_first_round() {
+    let (mut training, _) = Training::submit(|train| train.verify = 0.01);
+    for shard in 0..2 {
+        let epoch = training.epochs[shard as usize];
+        let artifact = training.world.begin(JOB, "gradient", "g");
+        let kind = gradient(JOB, 0, shard, &trainer(JOB, shard), epoch, artifact, "g");
+        let Kind::commit_gradient(mut commit) = kind else { unreachable!() };
+        commit.mut_description().replayed_rounds = 1;
+        training.world.ok(Kind::commit_gradient(commit));
+    }
+    let model = training.world.next_model(JOB, 0);
+    training.world.ok(Kind::commit_model(model));
+    training.end(1, TaskStatus::COMPLETED);
+    let task = training.world.task(&trainer(JOB, 1));
+    assert_eq!((task.attempt, task.get_assigned_node_id()), (2, NODES[0]));
+    assert_eq!(training.phase(), JobPhase::JOB_RUNNING);
+}
+
+fn scale(trainers: u32) -> Kind {
+    Kind::scale_job(ScaleJob { job_id: JOB.into(), trainers, ..ScaleJob::default() })
+}
+
+#[test]
+fn only_an_elastic_loop_scales_and_only_up_to_its_shards() {
+    Training::after_one_round(99).world.must(scale(1), Outcome::PRECONDITION);
+    let (Training { mut world, .. }, _) = Training::submit(|train| train.elastic = true);
+    world.must(scale(0), Outcome::INVALID);
+    world.must(scale(3), Outcome::INVALID);
+    world.ok(scale(1));
+    world.must(scale(2), Outcome::PRECONDITION);
+    world.ok(cancel(&trainer(JOB, 1), true));
+    assert_eq!(world.job(JOB).phase, JobPhase::JOB_RUNNING);
+    world.ok(scale(2));
+    assert_eq!(world.task(&trainer(JOB, 1)).phase, Phase::PHASE_QUEUED);
+}
+
+#[test]
+fn a_shard_moves_once_and_its_old_trainer_no_longer_counts() {
+    let (mut training, _) = Training::submit(|train| train.spares = 1);
+    let command = Kind::move_shard(MoveShard {
+        job_id: JOB.into(),
+        from_task_id: trainer(JOB, 0),
+        from_epoch: training.epochs[0],
+        task_id: trainer(JOB, 2),
+        epoch: training.world.assign(&trainer(JOB, 2), NODES[1]),
+        ..MoveShard::default()
+    });
+    training.world.ok(command.clone());
+    training.world.must(command, Outcome::PRECONDITION);
+    assert_eq!(training.send(0, 0, 1.0), Outcome::STALE);
+    training.end(0, TaskStatus::FAILED);
+    assert_eq!(training.phase(), JobPhase::JOB_RUNNING);
+}

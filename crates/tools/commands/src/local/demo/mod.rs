@@ -165,6 +165,8 @@ fn training(script: &Path, rounds: u64, name: &str, workers: u32) -> Train {
         shards: SHARDS,
         trainers: Some(workers),
         rounds: Some(rounds),
+        spares: 0,
+        elastic: false,
         quorum: None,
         rules: RoundRules::default(),
         seed: 0,
