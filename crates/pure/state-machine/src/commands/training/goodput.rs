@@ -45,13 +45,15 @@ pub(super) fn record(
             goodput.updates = goodput.updates.saturating_add(updates);
         }
     }
+    let mut has_lost_a_node = false;
     for trainer in read::tasks_of_job(rows, job_row.sequence)? {
         for attempt in trainer.get_attempts() {
+            has_lost_a_node |= attempt.end == AttemptEnd::ATTEMPT_LOST;
             let work = by_attempt.get(&(trainer.get_task().get_task_id(), attempt.attempt));
             add_attempt(&mut goodput, attempt, work.copied().unwrap_or_default(), from_ms, round);
         }
     }
-    goodput.advice = advice::for_job(job, &goodput).into();
+    goodput.advice = advice::for_job(job, &goodput, has_lost_a_node).into();
     job_row.goodput_until_ms = round.committed_at_ms;
     job_row.mut_job().set_goodput(goodput);
     Ok(())
