@@ -71,6 +71,9 @@ struct Options {
     /// Ranks of each trainer in the bits runs. With several, the script must push a large state.
     #[structopt(long, default_value = "1")]
     processes: u32,
+    /// The script of the bits runs is a loop with raftgrid.Run. Its job gets a spare.
+    #[structopt(long = "loop")]
+    is_loop: bool,
     /// Number of rounds of the storm. It decides how long the storm lasts.
     #[structopt(long)]
     rounds: Option<u64>,
@@ -322,12 +325,12 @@ impl<'a> Suite<'a> {
     /// Checks that a train job's model is the same, bit for bit, under all faults.
     fn bits(&self) -> Result<Vec<String>> {
         let options = self.options;
-        let Options { seed, length, processes, run: only, .. } = *options;
-        // Islands start slowly. Their runs add the points of states, and need not arm all others.
-        let has_islands = processes > 1;
-        let short = has_islands || length == Length::Short;
-        let rounds = if has_islands { 20 } else { length.pick(20, 30, 40) };
-        let runs = if has_islands {
+        let Options { seed, length, processes, is_loop, run: only, .. } = *options;
+        // Islands and loops start slowly, so their runs need not arm all points.
+        let starts_slowly = processes > 1 || is_loop;
+        let short = starts_slowly || length == Length::Short;
+        let rounds = if starts_slowly { 20 } else { length.pick(20, 30, 40) };
+        let runs = if starts_slowly {
             length.pick(2, 2, 7)
         } else {
             length.pick(3, bits::RUNS_FOR_ALL_POINTS, 40)
@@ -367,6 +370,7 @@ impl<'a> Suite<'a> {
             python: python.clone(),
             python_path: options.python_path.clone().unwrap_or_default(),
             script: script.clone(),
+            is_loop: options.is_loop,
             rounds,
         })
     }

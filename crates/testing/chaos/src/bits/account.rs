@@ -27,6 +27,8 @@ pub struct Account {
     pub acknowledged: u64,
     /// "yes" or "unverified".
     pub reproducible: String,
+    /// A pinned shard has moved to another task.
+    pub has_takeover: bool,
 }
 
 impl Account {
@@ -78,6 +80,8 @@ pub fn account(tools: &Tools, cluster: &Cluster, acks: &[PathBuf], dir: &Path) -
     }
     let client = Client::new(ClientConfig::new(endpoints)).context("failed to make a client")?;
     account.delivery = Delivery::of(&client, JOB)?;
+    let job = client.get_job(JOB).context("failed to get the job")?.take_job();
+    account.has_takeover = !job.roles.is_empty();
     Ok(account)
 }
 
@@ -136,6 +140,7 @@ fn check_audit(audit: &Value, rounds: u64, replicas: usize) -> Result<Account> {
         repeated,
         acknowledged,
         reproducible,
+        has_takeover: false,
     })
 }
 

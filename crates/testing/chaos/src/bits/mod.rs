@@ -36,7 +36,7 @@ pub fn prove(tools: &Tools, campaign: &Campaign, dir: &Path) -> Result<Vec<Strin
         "--run must be from 1 to {}; to repeat an extra run, repeat the campaign",
         campaign.runs
     );
-    let job = processes::lay_out_job(&dir.join("job"), &tools.script, tools.rounds, campaign)?;
+    let job = processes::lay_out_job(&dir.join("job"), tools, campaign)?;
     let first = dir.join("undisturbed");
     let undisturbed =
         run::undisturbed(tools, &first, &job, campaign.seed).context("the run without faults")?;
@@ -80,7 +80,10 @@ pub fn prove(tools: &Tools, campaign: &Campaign, dir: &Path) -> Result<Vec<Strin
     if campaign.only.is_some() {
         return Ok(tally.wrong);
     }
-    let missing = tally.missing();
+    let mut missing = tally.missing();
+    if tools.is_loop && !tally.has_takeover {
+        missing.push("no spare has taken over a shard".to_owned());
+    }
     missing.iter().for_each(|missing| println!("WRONG {missing}"));
     Ok([tally.wrong, missing].concat())
 }

@@ -6,6 +6,8 @@ use std::path::PathBuf;
 pub(super) const JOB: &str = "bits";
 /// Number of shards, independent of the number of workers.
 pub(super) const SHARDS: u64 = 6;
+/// Number of spares of a loop.
+pub(super) const SPARES: u64 = 1;
 
 /// The programs and the script that all runs use.
 pub struct Tools {
@@ -18,6 +20,8 @@ pub struct Tools {
     pub python_path: PathBuf,
     /// The training script.
     pub script: PathBuf,
+    /// The script is a loop with `raftgrid.Run`. Its job has a trainer for each shard, and spares.
+    pub is_loop: bool,
     /// Number of rounds of the job.
     pub rounds: u64,
 }

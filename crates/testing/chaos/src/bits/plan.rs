@@ -116,7 +116,7 @@ pub enum Aggregators {
 pub struct CrashSchedule {
     /// The run's number, from 1.
     pub number: u64,
-    /// Number of workers, and of the job's trainers.
+    /// Number of workers. Except in a loop, it is also that of the job's trainers.
     pub workers: usize,
     pub replicas: usize,
     /// Crash points with which replicas are armed, one after another. Those of model 0 come first.

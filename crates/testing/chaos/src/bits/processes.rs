@@ -10,7 +10,7 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use raftgrid_crashpoint::{Point, VARIABLE, last_words};
 
-use super::options::{Campaign, JOB, SHARDS, Tools};
+use super::options::{Campaign, JOB, SHARDS, SPARES, Tools};
 use super::python;
 use crate::cluster::Cluster;
 use crate::delivery::OUTPUT;
@@ -119,9 +119,10 @@ impl<'a> Processes<'a> {
             log: dir.join(format!("{name}.log")),
             ..ProcessState::default()
         };
+        let slots = if tools.is_loop { (SHARDS + SPARES).div_ceil(workers as u64) } else { 2 };
         let instance = |name: &String| WorkerInstance {
             name: name.clone(),
-            slots: 2,
+            slots: slots as u32,
             wrap: Vec::new(),
             process: None,
         };
@@ -293,7 +294,8 @@ impl Drop for Processes<'_> {
 
 /// Writes the job file. Copies the script to a directory of its own, because the job's bundle
 /// contains the script's whole directory.
-pub fn lay_out_job(dir: &Path, script: &Path, rounds: u64, campaign: &Campaign) -> Result<PathBuf> {
+pub fn lay_out_job(dir: &Path, tools: &Tools, campaign: &Campaign) -> Result<PathBuf> {
+    let Tools { script, rounds, .. } = tools;
     let Campaign { seed, processes, .. } = campaign;
     let code = dir.join("code");
     std::fs::create_dir_all(&code).with_context(|| format!("failed to make {}", code.display()))?;
@@ -306,6 +308,9 @@ pub fn lay_out_job(dir: &Path, script: &Path, rounds: u64, campaign: &Campaign) 
     // With this many hidden units, models, states and gradients are larger than 128 KiB and so
     // erasure-coded.
     let name = name.to_string_lossy();
+    let spares = if tools.is_loop { SPARES } else { 0 };
+    // A loop decides by itself when it ends.
+    let length = if tools.is_loop { format!(r#", "--rounds", "{rounds}""#) } else { String::new() };
     let text = format!(
         r#"
         name = "{JOB}"
@@ -315,9 +320,10 @@ pub fn lay_out_job(dir: &Path, script: &Path, rounds: u64, campaign: &Campaign) 
         outputs = ["{OUTPUT}"]
         [train]
         script = "code/{name}"
-        args = ["--batch", "64", "--hidden", "512", "--save", "{OUTPUT}"]
+        args = ["--batch", "64", "--hidden", "512", "--save", "{OUTPUT}"{length}]
         shards = {SHARDS}
         trainers = 1
+        spares = {spares}
         processes = {processes}
         rounds = {rounds}
         seed = {seed}

@@ -19,7 +19,7 @@ use raftgrid_rpc::methods::GET_JOB;
 use raftgrid_state_machine::CLUSTER_VERSION;
 
 use super::account::{self, Account};
-use super::options::{JOB, Tools};
+use super::options::{JOB, SHARDS, Tools};
 use super::plan::{Aggregators, CrashSchedule, Kind, ReachedWhen, reached};
 use super::processes::{ArmedPoint, ExitCause, Processes, Target};
 use super::python::{self, KillOrders, PythonPoint};
@@ -124,7 +124,8 @@ impl Run<'_> {
         let progress = Mutex::new(Progress::default());
         let stop = AtomicBool::new(false);
         let cluster = self.cluster;
-        let workers = (self.plan.workers, self.plan.aggregators());
+        let trainers = if tools.is_loop { SHARDS as usize } else { self.plan.workers };
+        let workers = (trainers, self.plan.aggregators());
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 if let Err(error) = run_client(tools, cluster, job, workers, &progress, &stop) {

@@ -7,6 +7,7 @@ bundle and the package raftgrid stay unchanged.
 
 import os
 import signal
+import sys
 import time
 
 HERE = os.path.dirname(os.path.abspath(__file__))
@@ -73,6 +74,33 @@ def install() -> None:
     WorkerdBackend.keep_state = keep_state_later
 
 
+def install_for_loops() -> None:
+    """A loop with `raftgrid.Run` has no `Step`. With a delay, another thread pushes."""
+    from raftgrid._trainer.workerd_backend import WorkerdBackend
+
+    get_model = WorkerdBackend.get_model
+    push = WorkerdBackend.push
+
+    def reach_in_loop(point):
+        if "raftgrid.pytorch._run" in sys.modules:
+            reach(point)
+
+    def load_then(self, *args, **kwargs):
+        loaded = get_model(self, *args, **kwargs)
+        reach_in_loop("python.loaded")
+        return loaded
+
+    def push_between(self, *args, **kwargs):
+        reach_in_loop("python.before-push")
+        pushed = push(self, *args, **kwargs)
+        reach_in_loop("python.pushed")
+        return pushed
+
+    WorkerdBackend.get_model = load_then
+    WorkerdBackend.push = push_between
+
+
 # A worker also starts Python to check the interpreter. Those processes don't train.
 if "RAFTGRID_TASK_API" in os.environ:
     install()
+    install_for_loops()

@@ -16,6 +16,7 @@ pub struct Tally {
     pub armed: BTreeSet<Point>,
     pub hits: BTreeMap<Point, u64>,
     pub python: BTreeMap<PythonPoint, (bool, u64)>,
+    pub has_takeover: bool,
 }
 
 impl Tally {
@@ -29,6 +30,7 @@ impl Tally {
             .iter()
             .for_each(|(point, count)| *self.hits.entry(*point).or_default() += count);
         self.armed.extend(&outcome.armed);
+        self.has_takeover |= outcome.account.has_takeover;
         for (point, (ordered, count)) in &outcome.python {
             let all = self.python.entry(*point).or_default();
             *all = (all.0 || *ordered, all.1 + count);
