@@ -7,6 +7,8 @@ Each worker has one shard, and the cluster has its default timeouts. The scenari
   churn     each minute a worker is killed, and a new one comes 10 s later
   one-lost  a worker is killed after 30 s, and stays away
   one-slow  one worker needs 1.5 times as long, and counts as two thirds of a worker
+
+With --elastic, the script is a loop with `raftgrid.Run`, and the last three are the default.
 """
 
 import argparse
@@ -46,15 +48,20 @@ def parse_arguments():
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--bin", required=True, help="folder with the programs")
-    parser.add_argument("--scenarios", nargs="+", choices=SCENARIOS, default=SCENARIOS[:2])
-    parser.add_argument("--script", choices=["rounds", "loop"], default="rounds")
+    parser.add_argument("--scenarios", nargs="+", choices=SCENARIOS)
+    parser.add_argument("--script", choices=["rounds", "loop"])
+    parser.add_argument("--elastic", action="store_true", help="as for gridctl train")
     parser.add_argument("--workers", type=int, default=8)
     parser.add_argument("--parameters", type=int, default=500_000)
     parser.add_argument("--delay", type=int, default=0, help="as for raftgrid.Run")
     parser.add_argument("--seconds", type=float, default=180, help="of each scenario")
     parser.add_argument("--stretch", type=float, default=1, help="multiplies all times")
     parser.add_argument("flags", nargs="*", help="of gridctl train, after --")
-    return parser.parse_args()
+    args = parser.parse_args()
+    args.scenarios = args.scenarios or (SCENARIOS[1:] if args.elastic else SCENARIOS[:2])
+    args.script = args.script or ("loop" if args.elastic else "rounds")
+    args.flags += ["--elastic"] if args.elastic else []
+    return args
 
 
 def submit(cluster, args, slowdowns):
@@ -116,7 +123,8 @@ def measure(cluster, scenario, args):
     away_s = sum(min(back_s, last.at_s) - left_s for left_s, back_s in absences)
     paid_s = workers * (last.at_s - first.at_s) - away_s
     goodput = steps * STEP_S * args.stretch / paid_s
-    print(f"{scenario}: goodput {goodput:.1%}; {steps:.0f} steps counted, {len(absences)} kills")
+    name = f"{scenario}, elastic" if args.elastic else scenario
+    print(f"{name}: goodput {goodput:.1%}; {steps:.0f} steps counted, {len(absences)} kills")
     print(f"  as the job reports it: {own_account(first, last)}", flush=True)
 
 

@@ -4,7 +4,8 @@ DiLoCo, and with raftgrid. It needs root.
 The model has a million parameters, and a step takes 0.2 s. So links of 50 and 5 Mbit/s stand for
 those of 10 and 1 Gbit/s between machines with 8 GPUs. Runs without sleep first find the fewest
 steps of each system. The time begins when all trainers have started. With kills, two machines are
-lost, and a new one replaces each after 10 s.
+lost, and a new one replaces each after 10 s. torchft and an elastic job leave out the rows of
+a lost machine. If they then miss the goal, the next row has one more round.
 """
 
 import argparse
@@ -26,6 +27,7 @@ KILLS_AT_S = (12, 44)
 AWAY_S = 10
 STEPS_MAX = 2_000
 SAMPLED_STEPS = 10
+EXTRA_ROUNDS_MAX = 3
 TIMEOUT_S = 600
 POLL_S = 0.1
 
@@ -37,6 +39,11 @@ class Method(NamedTuple):
     momentum: float = 0.0
     delay: int = 0
     bits: int = 32
+    elastic: bool = False
+
+    @property
+    def name(self):
+        return "elastic" if self.elastic else self.system
 
 
 class Scenario(NamedTuple):
@@ -53,8 +60,13 @@ class Result(NamedTuple):
 
 
 DDP = Method("ddp", bits=16)
-WITHOUT_DELAY = (DDP, Method("torchft", 0.5), Method("raftgrid", 0.5))
-WITH_DELAY = (DDP, Method("torchft", 0.5, delay=10), Method("raftgrid", 0.5, delay=10))
+WITHOUT_DELAY = (
+    DDP,
+    Method("torchft", 0.5),
+    Method("raftgrid", 0.5),
+    Method("raftgrid", 0.5, elastic=True),
+)
+WITH_DELAY = (DDP, *(method._replace(delay=10) for method in WITHOUT_DELAY[1:]))
 FOR_SLOW_LINKS = (DDP, Method("torchft", 0.5, delay=39), Method("raftgrid", 0.5, delay=20, bits=4))
 SCENARIOS = {
     "unlimited-kills": Scenario("", True, WITHOUT_DELAY),
@@ -63,6 +75,7 @@ SCENARIOS = {
     "50-default": Scenario("50mbit", False, (Method("raftgrid"),)),
     "5-calm": Scenario("5mbit", False, FOR_SLOW_LINKS),
 }
+SYSTEMS = ["ddp", "torchft", "raftgrid", "elastic"]
 LIKELY_STEPS = {"ddp": 280, "torchft": 440, "raftgrid": 400}
 """The search begins here."""
 
@@ -73,7 +86,7 @@ def parse_arguments():
     )
     parser.add_argument("--bin", required=True, help="folder with the programs")
     parser.add_argument("--scenarios", nargs="+", choices=SCENARIOS, default=SCENARIOS)
-    parser.add_argument("--systems", nargs="+", choices=LIKELY_STEPS, default=LIKELY_STEPS)
+    parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS)
     parser.add_argument("--goal", type=float, default=2.041, help="held-out loss")
     parser.add_argument("--steps", type=int, help=f"skips the search; a multiple of {toy.EVERY}")
     return parser.parse_args()
@@ -103,16 +116,23 @@ class Benchmark:
         self._pretrained = pretrained
         self._losses = {}
 
-    def row(self, scenario, method):
-        """Returns the cells for steps, seconds, loss and hash."""
-        steps = self._args.steps or self._fewest_steps(method)
+    def rows(self, scenario, method):
+        """Yields the cells for steps, seconds, loss and hash, until a run reaches the goal."""
+        # Without faults, an elastic job has the same model.
+        fewest = self._args.steps or self._fewest_steps(method._replace(elastic=False))
         takes_too_long = method == DDP and scenario == SCENARIOS["5-calm"]
         if takes_too_long:
             step_s = self._train(method, SAMPLED_STEPS, scenario).seconds / SAMPLED_STEPS
-            return [steps, f"{steps * step_s:.0f}, from {SAMPLED_STEPS} steps", "", ""]
-        result = self._train(method, steps, scenario)
-        verdict = "" if result.loss <= self._args.goal else ", missed"
-        return [steps, f"{result.seconds:.1f}", f"{result.loss:.4f}{verdict}", result.sha256[:12]]
+            yield [fewest, f"{fewest * step_s:.0f}, from {SAMPLED_STEPS} steps", "", ""]
+            return
+        for extra_rounds in range(EXTRA_ROUNDS_MAX + 1):
+            steps = fewest + extra_rounds * toy.EVERY
+            result = self._train(method, steps, scenario)
+            has_missed = result.loss > self._args.goal
+            loss = f"{result.loss:.4f}" + (", missed" if has_missed else "")
+            yield [steps, f"{result.seconds:.1f}", loss, result.sha256[:12]]
+            if self._args.steps or not has_missed:
+                return
 
     def _fewest_steps(self, method):
         steps = LIKELY_STEPS[method.system]
@@ -135,7 +155,7 @@ class Benchmark:
         settings = method._asdict() | {"steps": steps, "parameters": parameters, "step_s": step_s}
         with tempfile.TemporaryDirectory() as folder, Network(LOGS / method.system) as network:
             settings |= {"folder": folder, "pretrained": self._pretrained}
-            system = self._start(method.system, network, json.dumps(settings), folder)
+            system = self._start(method, network, json.dumps(settings), folder)
             if scenario.rate:
                 network.limit(network.addresses, scenario.rate)
             wait_for([Path(folder, f"began-{shard}") for shard in range(toy.SHARDS)], network)
@@ -145,10 +165,10 @@ class Benchmark:
             wait_for([result], network)
             return Result(**json.loads(result.read_text()))
 
-    def _start(self, system, network, settings, folder):
-        if system == "raftgrid":
-            return Raftgrid(network, settings, self._args.bin, folder)
-        return Ddp(network, settings) if system == "ddp" else Torchft(network, settings)
+    def _start(self, method, network, settings, folder):
+        if method.system == "raftgrid":
+            return Raftgrid(network, settings, self._args.bin, folder, method.elastic)
+        return Ddp(network, settings) if method.system == "ddp" else Torchft(network, settings)
 
 
 def print_row(cells):
@@ -162,9 +182,10 @@ def main():
         benchmark = Benchmark(args, pretrained.name)
         print_row(["scenario", *Method._fields, "steps", "seconds", "held-out loss", "SHA-256"])
         for name in args.scenarios:
-            for method in SCENARIOS[name].methods:
-                if method.system in args.systems:
-                    print_row([name, *method, *benchmark.row(SCENARIOS[name], method)])
+            scenario = SCENARIOS[name]
+            for method in [each for each in scenario.methods if each.name in args.systems]:
+                for cells in benchmark.rows(scenario, method):
+                    print_row([name, *method, *cells])
 
 
 if __name__ == "__main__":

@@ -18,9 +18,9 @@ WITH_HOST_NAME = ["unshare", "--uts", "sh", "-c", 'hostname "$0" && exec "$@"']
 
 
 class Raftgrid:
-    def __init__(self, network, settings, programs, folder):
+    def __init__(self, network, settings, programs, folder, is_elastic):
         cluster = NetworkCluster(network, programs, folder, SHARDS, "lan")
-        flags = ["--name", JOB, "--shards", SHARDS]
+        flags = ["--name", JOB, "--shards", SHARDS, *(["--elastic"] if is_elastic else [])]
         cluster.gridctl("train", TRAINERS / "with_raftgrid.py", *flags, "--", settings)
         # This process fails if the job does.
         network.start(CLIENT, cluster.gridctl_command("job", "wait", JOB), name="job")
