@@ -44,7 +44,7 @@ def after_step(optimizer, *_):
     note(FOLDER / "updates", json.dumps(update))
 
 
-def loop(rows, every, epochs, delay=0, slow_shard=None, ballast=0, forgets=False):
+def loop(rows, every, epochs, slow_shard=None, ballast=0, forgets=False, **averaging):
     torch.manual_seed(1)
     model = Classifier()
     if "RANK" in os.environ:
@@ -53,7 +53,7 @@ def loop(rows, every, epochs, delay=0, slow_shard=None, ballast=0, forgets=False
     optimizer = torch.optim.Adam(model.parameters(), 0.01)
     scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.99)
     declared = [scheduler] if forgets else [scheduler, optimizer]
-    run = raftgrid.Run(model, declared, every=every, delay=delay)
+    run = raftgrid.Run(model, declared, every=every, **averaging)
     data = run.shard_of(Points(rows))
     order = {"sampler": DistributedSampler(data)} if "RANK" in os.environ else {"shuffle": True}
     loader = DataLoader(data, batch_size=4, **order)

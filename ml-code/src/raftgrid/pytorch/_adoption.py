@@ -19,6 +19,8 @@ from ._generators import LOADERS, States
 
 Values = Dict[str, Any]
 """The part `values` of a rank's state."""
+_CHANGED = None
+"""Replaces the checksum in a baseline when a batch has changed the value."""
 
 
 def checksum(value: Any) -> int:
@@ -45,6 +47,15 @@ def baseline(round: int, declared: Declared) -> Dict[str, Any]:
         "objects": {key: checksum(each.state_dict()) for key, each in declared.schedulers.items()},
         "first generators": _first_generators(declared),
     }
+
+
+def note_changes(baseline: Dict[str, Any], declared: Declared) -> None:
+    """Call it for each later state. A cyclic value may be back at its baseline in one of them."""
+    objects = {key: each.state_dict() for key, each in declared.schedulers.items()}
+    for kind, values in ("items", declared.values.items), ("objects", objects):
+        for key, first in baseline[kind].items():
+            if first is not _CHANGED and checksum(values.get(key)) != first:
+                baseline[kind][key] = _CHANGED
 
 
 def without_tensors_of_training(values: Values) -> Values:
@@ -96,7 +107,7 @@ class Adoption:
             donor["declared"]["values"]["made again"] += [
                 key for key in own["values"]["made again"] if key in items
             ]
-            donor["baseline"] = self._own["baseline"]
+            donor["baseline"] = _with_changes_of(donor["baseline"], self._own["baseline"])
         donor["baseline"]["first generators"] = self._first_generators
         generators = self.reseeded(donor["generators"], donor["round"])
         return {**donor, "generators": generators, "metrics": {}}
@@ -122,6 +133,13 @@ class Adoption:
 
 def _first_generators(declared: Declared) -> Dict[str, int]:
     return {name: checksum(state) for name, state in declared.first_generators.items()}
+
+
+def _with_changes_of(donor: Mapping[str, Any], own: Dict[str, Any]) -> Dict[str, Any]:
+    """Returns a shard's own baseline, in which it has noted the changes that it has missed."""
+    for kind in "items", "objects":
+        own[kind].update({key: each for key, each in donor[kind].items() if each is _CHANGED})
+    return own
 
 
 def _keep_unchanged(own: Mapping[Any, Any], donor: Dict[Any, Any], base: Mapping[Any, int]) -> None:

@@ -22,15 +22,32 @@ class Counters:
     def __init__(self, declared: Declared) -> None:
         self._declared = declared
         self._marked: Numbers = {}
+        self._changed: Numbers = {}
 
     def mark(self) -> None:
         """Call it at the start of a step."""
         self._marked = self._read()
+        self._changed = {}
+
+    def observe(self) -> None:
+        """Call it after each batch. A cyclic number may be back at its mark when the step ends."""
+        self._changed = {
+            key: value
+            for key, value in self._read().items()
+            if key in self._changed or self._marked.get(key) != value
+        }
 
     def changed(self) -> Optional[Numbers]:
-        """Returns those that differ from the mark, or None if they don't fit into a message."""
-        new = {key: value for key, value in self._read().items() if self._marked.get(key) != value}
-        return new if len(json.dumps(new)) <= COUNTERS_BYTES_MAX else None
+        """Returns those that the step has changed, or None if they don't fit into a message."""
+        self.observe()
+        return self._changed if len(json.dumps(self._changed)) <= COUNTERS_BYTES_MAX else None
+
+    def starts(self) -> int:
+        """Returns a checksum of the marks of the whole numbers that the step has changed. Those
+        that began at 0 don't count, because only some shards may change them."""
+        marks = {key: self._marked.get(key) for key in sorted(self._changed)}
+        offsets = {key: mark for key, mark in marks.items() if type(mark) is int and mark != 0}
+        return zlib.crc32(json.dumps(offsets).encode())
 
     def load(self, new: Mapping[str, Any]) -> None:
         for name, tree in self._trees().items():

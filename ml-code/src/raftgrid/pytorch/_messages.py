@@ -46,6 +46,8 @@ class Message(NamedTuple):
     """What a slow shard needs to skip to that position. None: it can't."""
     is_early: bool = False
     """The shard has skipped batches."""
+    counter_starts: Optional[int] = None
+    """In the first round of an elastic job: see `Counters.starts`."""
 
     def encode(self) -> bytes:
         return json.dumps([self.kind.name, *self[1:]]).encode()
@@ -119,6 +121,12 @@ def warnings(messages: Sequence[Message]) -> Iterator[str]:
         yield (
             "the shards of this elastic job sync at different positions: give all the same number "
             "of batches, keep counters in run.state, and use run.position in the place of enumerate"
+        )
+    if len({each.counter_starts for each in messages} - {None}) > 1:
+        yield (
+            "a counter of the loop begins at another value in each shard. In an elastic job, a "
+            "shard that is slow or returns takes the counters of another one, and may then use its "
+            "rows: begin at the same value, and add the offset of run.shard where you use it"
         )
     rows = [[each.first_row] for each in messages if each.first_row is not None]
     if not all(_data.are_equal(rows[0], row) for row in rows):

@@ -357,6 +357,8 @@ class Run(Shard):
             self._keep_pending_state()
             if not self._declared.optimizers:
                 self._updates += 1
+            if self._is_elastic:
+                self._counters.observe()
             self._merge_if_due()
             is_last = cursor.fetched == length
             is_due = self._updates >= self._every
@@ -403,6 +405,11 @@ class Run(Shard):
             )
         return counters
 
+    def _counter_starts(self) -> Optional[int]:
+        """After the first round, sums such as that of the tokens may differ between the shards."""
+        is_first_round = self._rounds is not None and self._rounds.state_round == 0
+        return self._counters.starts() if self._is_elastic and is_first_round else None
+
     def _keep_pending_state(self) -> None:
         if self._pending_state is not None:
             self._keep(self._pending_state)
@@ -432,7 +439,13 @@ class Run(Shard):
         first = self._synced_position
         used = max(self._pass.used - first, 0)
         span = self._pass._replace(first=first, used=used, skipped=skipped)
-        messages = self._average(kind, span, epoch=self._scopes[-1].path, counters=counters)
+        messages = self._average(
+            kind,
+            span,
+            epoch=self._scopes[-1].path,
+            counters=counters,
+            counter_starts=None if skipped else self._counter_starts(),
+        )
         own = _messages.of_shard(messages, self.shard)
         has_changed = len(messages) > 1 and own is not None and bool(own.change)
         if has_no_update and has_changed and self._declared.optimizers:

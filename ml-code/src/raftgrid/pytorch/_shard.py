@@ -342,6 +342,8 @@ class Shard:
             declared = self._declared.state_dict()
         if self._rounds.follows_evaluation:
             self._baseline = _adoption.baseline(self._rounds.round, self._declared)
+        elif self._baseline is not None:
+            _adoption.note_changes(self._baseline, self._declared)
         values = {
             "round": self._rounds.state_round,
             "baseline": self._baseline,
