@@ -63,10 +63,9 @@ fn missing_gradients(
     let accepted: BTreeSet<u32> =
         contributions.iter().filter(|row| !row.digest.is_empty()).map(|row| row.shard).collect();
     let assignments = read::assignments(rows, job_row.sequence, round.round)?;
-    for shard in policy
-        .shard_order(round.round)
-        .filter(|shard| !accepted.contains(shard))
-        .take(MISSING_SHARDS_SHOWN)
+    let examined = if policy.is_elastic { usize::MAX } else { MISSING_SHARDS_SHOWN };
+    for shard in
+        policy.shard_order(round.round).filter(|shard| !accepted.contains(shard)).take(examined)
     {
         let lease =
             assignments.iter().rev().find(|held| assignment_holder::is_working_on(held, shard));
@@ -79,12 +78,24 @@ fn missing_gradients(
         {
             missing.refusal = format!("on node {} ({})", last.node_id, last.reason);
         }
-        let is_needed = round.accepted == 0 || (shard == MAIN_SHARD && round.needs_main);
-        if !policy.is_elastic || is_needed || !missing.task_id.is_empty() {
-            open.missing.push(missing);
-        }
+        open.missing.push(missing);
+    }
+    if policy.is_elastic {
+        keep_awaited_shards(&mut open, round, policy.minimum);
     }
     Ok(open)
+}
+
+/// An elastic round waits for a shard without a trainer only if it can't close otherwise.
+fn keep_awaited_shards(open: &mut OpenRound, round: &RoundRow, minimum: u32) {
+    let mut missing = open.take_missing().into_vec();
+    let computed = missing.iter().filter(|it| !it.task_id.is_empty()).count() as u32;
+    if round.accepted + computed >= minimum {
+        missing.retain(|it| !it.task_id.is_empty() || (it.shard == MAIN_SHARD && round.needs_main));
+        open.quorum = round.accepted + missing.len() as u32;
+    }
+    missing.truncate(MISSING_SHARDS_SHOWN);
+    open.set_missing(missing.into());
 }
 
 /// Returns the shard with its trainer, unless the lease of the trainer has ended.
