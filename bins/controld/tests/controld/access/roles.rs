@@ -38,7 +38,7 @@ const ALLOWED: &[(&str, &str, &str)] = &[
     ("ArtifactService", READERS, "Get Stat List"),
     ("ArtifactService", WRITERS, "Put Delete Name"),
     ("JobService", READERS, "Get List Watch Curves Failures Audit Ledger Replay RecomputeRound"),
-    ("JobService", SUBMITTERS, "Submit Cancel Resume Stop Remove RetryElements"),
+    ("JobService", SUBMITTERS, "Submit Cancel Resume Stop Scale Remove RetryElements"),
     ("ScheduleService", READERS, "Get List"),
     ("ScheduleService", SUBMITTERS, "Put Pause Delete Trigger"),
     ("QueueService", READERS, "List"),

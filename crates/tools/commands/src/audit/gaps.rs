@@ -95,12 +95,13 @@ impl Gap {
     fn json(&self) -> Value {
         let rows = |batches: u64| batches.saturating_mul(self.batch_size.into());
         let span = |first, count| json!({"first": first, "count": count});
+        let span_of_rows = span(rows(self.batches.start), rows(self.count()));
         json!({
             "shard": self.shard,
             "rounds": span(self.rounds.start, self.rounds.end - self.rounds.start),
             "loop": self.loop_name,
             "batches": span(self.batches.start, self.count()),
-            "rows": (self.batch_size > 0).then(|| span(rows(self.batches.start), rows(self.count()))),
+            "rows": (self.batch_size > 0).then_some(span_of_rows),
         })
     }
 }
