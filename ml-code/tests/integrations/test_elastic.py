@@ -136,10 +136,11 @@ TRAINER = dict(kind="trainer", eval_steps=BATCHES, save_steps=BATCHES)
     [
         {},
         pytest.param(dict(ballast=LARGE), marks=campaign),
+        pytest.param(dict(delay=2, bits=4), marks=campaign),
         pytest.param(TRAINER, marks=campaign),
         pytest.param(dict(kind="lightning"), marks=campaign),
     ],
-    ids=["loop", "large state", "trainer", "lightning"],
+    ids=["loop", "large state", "delay", "trainer", "lightning"],
 )
 def test_another_trainer_becomes_the_main_one_and_a_shard_returns(training, options):
     training.submit(2, "--elastic", **options)
@@ -160,8 +161,7 @@ def test_another_trainer_becomes_the_main_one_and_a_shard_returns(training, opti
     if "kind" not in options:
         assert training.output("best.txt").read_text() == "0 1\n1 2\n"
         assert updates[0, returned * EVERY]["draw"] != updates[1, returned * EVERY]["draw"]
-    if "ballast" not in options:
-        training.replay(returned, shard=1)
+    training.replay(returned, shard=1)
 
 
 @campaign

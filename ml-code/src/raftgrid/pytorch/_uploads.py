@@ -19,17 +19,16 @@ def follows_evaluation(step: StepInfo) -> bool:
 
 class Uploads:
     """A gradient waits for a small state, and for the first one of a script. In an elastic job, it
-    also waits for the first one after an evaluation, so that no shard returns from before it."""
+    also waits for the first one after an evaluation, so that no shard returns from before it, and
+    for the one with which its shard has returned, so that the step can be replayed."""
 
     def __init__(self, backend: Backend, first: StepInfo) -> None:
         self._backend = backend
         self._shard = first.shard
-        self._has_own_state = first.has_same_program and bool(first.shard_state_artifact)
         self._is_outdated = first.donor is not None
         """The ledger may have only a state from before the shard's return."""
-        if first.donor is not None:
-            # If this trainer is lost too, the next one can start from the same donor.
-            self._has_own_state = len(first.donor.replay) < REPLAYED_ROUNDS_MAX
+        has_stored_state = first.has_same_program and bool(first.shard_state_artifact)
+        self._has_own_state = has_stored_state and not self._is_outdated
         self._kept_round = -1
         """The first one that a process computes from the worker's newest state."""
         self._is_awaited = False
