@@ -106,7 +106,8 @@ def test_only_the_first_restart_replays_on_purpose_and_none_changes_a_bit(traini
     trainings.assert_output_equals(job, jobs.port(script, 2, **options).folders[0])
     audit = trainings.grid.json("job", "audit", job["job"])
     assert job["tasks"][0]["attempt"] >= 3
-    assert (audit["reproducible"], audit["compared"]) == ("yes", 1)
+    assert job["tasks"][1]["attempt"] == 2, "it restarts once, to verify the first round"
+    assert (audit["reproducible"], audit["compared"]) == ("yes", 2)
     here = ["--trust", "--python", sys.executable]
     trainings.grid.run("job", "replay", job["job"], "--round", 2, "--shard", 1, *here)
 
