@@ -15,7 +15,7 @@ import sys
 import zlib
 from collections import deque
 from dataclasses import dataclass
-from typing import Callable, List, NamedTuple, Optional
+from typing import Any, Callable, Dict, List, NamedTuple, Optional
 
 from .._common.limits import NEGLIGIBLE_WEIGHT
 from .._generated import exit_code
@@ -33,7 +33,7 @@ from ._pace import Pace
 from ._parts import Parts
 from ._stopwatch import Stopwatch
 from ._uploads import Uploads, follows_evaluation
-from ._weights import Contribution, Weights
+from ._weights import Contribution, Weights, without_equal_tensors
 
 _log = logging.getLogger("raftgrid")
 
@@ -145,6 +145,14 @@ class Rounds:
         """Copies the model of the current round into the script's modules."""
         self.journal.note_loaded(self.round)
         self.weights.load(self._model(self.round))
+
+    def state_of_weights(self, with_model: bool) -> Dict[str, Any]:
+        """See `Weights.state_dict`. The job's first gradients wait for their states, so these don't
+        repeat the first model."""
+        state = self.weights.state_dict(with_model)
+        if self.state_round == 0:
+            state["tensors"] = without_equal_tensors(state["tensors"], self._model(0))
+        return state
 
     def keep(self, state: Parts) -> None:
         """Takes a state of the current round."""

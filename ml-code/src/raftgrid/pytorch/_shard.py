@@ -349,7 +349,7 @@ class Shard:
             "baseline": self._baseline,
             "synced position": self._synced_position,
             "declared": declared,
-            "weights": self._rounds.weights.state_dict(with_model),
+            "weights": self._rounds.state_of_weights(with_model),
             "generators": _generators.capture(self._declared.generators),
             "updates": self._updates,
             "metrics": self._metrics,

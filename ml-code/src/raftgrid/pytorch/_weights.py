@@ -162,6 +162,18 @@ class Weights:
         return {**self._parameters(), **torch_module.buffers(self._module, self._frozen)}
 
 
+def without_equal_tensors(tensors: Mapping[str, torch.Tensor], model: Params) -> Dict[str, Any]:
+    """Leaves out the float32 tensors that have the bits of the model. They must be on the host."""
+
+    def is_equal(own: torch.Tensor, other: Optional[np.ndarray]) -> bool:
+        is_plain = type(own) in (torch.Tensor, torch.nn.Parameter) and not own.is_sparse
+        if not is_plain or own.dtype != torch.float32 or other is None or other.dtype != np.float32:
+            return False
+        return np.array_equal(own.detach().numpy().view(np.int32), other.view(np.int32))
+
+    return {name: each for name, each in tensors.items() if not is_equal(each, model.get(name))}
+
+
 def _midpoint(one: torch.Tensor, other: torch.Tensor) -> torch.Tensor:
     """It doesn't overflow, and equal values keep their bits."""
     return torch.where(one == other, one, one / 2 + other / 2)
