@@ -77,6 +77,7 @@ macro_rules! scenarios {
 
 scenarios! {
     deploy: "docs/how-to/deploy.md",
+    goodput: "docs/how-to/raise-the-goodput.md",
     mirror_artifacts: "docs/how-to/mirror-artifacts.md",
     sites: "docs/how-to/train-across-sites.md",
     torchrun: "docs/how-to/run-torchrun.md",
@@ -248,6 +249,16 @@ fn torchft(session: &mut Session) {
     session.succeed("gridctl kv put lighthouses/example group-0");
     session.run("gridctl dev kill");
     session.run("gridctl kv get");
+}
+
+/// Its jobs get no worker. ml-code/tests has trainings with these flags.
+fn goodput(session: &mut Session) {
+    session.start_cluster(1, 0);
+    session.sandbox.write("job/train.py", include_str!("../../../controld/tests/scripts/line.py"));
+    session.replace("train.py", "job/train.py");
+    session.run("gridctl train");
+    session.run("gridctl train");
+    session.run("gridctl job scale");
 }
 
 /// A plain script takes the place of the training. ml-code/tests/integrations has real ones.
