@@ -496,10 +496,12 @@ fn report_event(
         | CommandOutcome::OFFERED
         | CommandOutcome::REJECTED => return None,
     };
+    // After a verification, the reply says that the trainer starts again.
+    let ends_task = reply.message.is_empty();
     Some(TaskEvent::Reported {
         task: lease.task_id.clone(),
         epoch: lease.epoch,
-        completed: report.status == TaskStatus::COMPLETED,
+        completed: report.status == TaskStatus::COMPLETED && ends_task,
         result: report.result_data.clone(),
         at,
         answer,

@@ -67,6 +67,9 @@ fn reported_artifact(
         .unwrap_or_default())
 }
 
+/// The message of a reply to a report that ends only a process of a trainer, and not its task.
+const RESTARTS: &str = "the trainer starts again";
+
 pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handled {
     let task_id = &command.task_id;
     match command.final_status {
@@ -96,7 +99,10 @@ pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handl
         return Err(stale_lease(task_id, epoch));
     }
 
-    let reply = CommandReply { id: task_id.clone(), number: epoch, ..machine.ok() };
+    let has_completed = command.final_status == TaskStatus::COMPLETED;
+    let restarts = row.must_restart || (row.has_verification() && has_completed);
+    let message = if restarts { RESTARTS.to_owned() } else { String::new() };
+    let reply = CommandReply { id: task_id.clone(), number: epoch, message, ..machine.ok() };
     row.last_report = SingularPtrField::some(LastReport {
         epoch,
         digest,
@@ -107,8 +113,7 @@ pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handl
     attempts::logged(&mut row, &log_artifact);
     attempts::measured(&mut row, command.measurement.as_ref());
     verifications::note_end(machine, &row)?;
-    let has_completed = command.final_status == TaskStatus::COMPLETED;
-    if row.must_restart || (row.has_verification() && has_completed) {
+    if restarts {
         restart_in_place(machine, row)?;
     } else if has_completed {
         record_success(machine, row, command)?;
