@@ -7,6 +7,7 @@ from concurrent import futures
 
 import google_crc32c
 import grpc
+from blake3 import blake3
 from messages import rule_of
 from refusals import refuse
 from servicers import add_servicer
@@ -142,7 +143,10 @@ class FakeWorkerd:
             first = first or chunk
             data += chunk.data
         assert first.total_bytes == len(data)
-        assert first.offered_digest or first.digest == hashlib.sha256(data).digest()
+        if isinstance(first, ml_pb2.InitModelChunk):
+            assert first.digest == hashlib.sha256(data).digest()
+        else:
+            assert first.offered_digest or first.blake3 == blake3(data).digest()
         return first, bytes(data)
 
     def InitModel(self, request_iterator, context):
@@ -199,7 +203,7 @@ class FakeWorkerd:
             shard=shard,
             num_shards=self.num_shards,
             seed=shard_seed(self.seed, round, shard),
-            model_digest=hashlib.sha256(self.models[round]).digest(),
+            model_id=model_id(round),
             rows=types_pb2.RowSpan(total=self.row_total, first=self.cursors.get((round, shard), 0)),
             gradient_digest=self.digests.get((round, shard), b""),
         )
@@ -215,9 +219,7 @@ class FakeWorkerd:
             file = sealed_files.Sealed(tensor_file.File([data]))
             self.kept_files.append(file)
             context.send_initial_metadata((("raftgrid-file", self.location_of(file)),))
-            chunk = ml_pb2.ModelChunk(
-                version=version, total_bytes=len(data), digest=hashlib.sha256(data).digest()
-            )
+            chunk = self._head(version)
             if self.damage_chunk is not None:
                 self.damage_chunk(chunk, context)
             yield chunk
@@ -226,12 +228,19 @@ class FakeWorkerd:
             part = data[offset : offset + CHUNK_BYTES_MAX]
             chunk = ml_pb2.ModelChunk(data=part, offset=offset, crc32c=google_crc32c.value(part))
             if offset == request.offset:
-                chunk.version = version
-                chunk.total_bytes = len(data)
-                chunk.digest = hashlib.sha256(data).digest()
+                chunk.MergeFrom(self._head(version))
             if self.damage_chunk is not None:
                 self.damage_chunk(chunk, context)
             yield chunk
+
+    def _head(self, version):
+        data = self.models[version]
+        return ml_pb2.ModelChunk(
+            version=version,
+            total_bytes=len(data),
+            model_id=model_id(version),
+            model_blake3=blake3(data).digest(),
+        )
 
     def SendGradients(self, request_iterator, context):
         self._enter("SendGradients", context)
@@ -257,7 +266,7 @@ class FakeWorkerd:
             return ml_pb2.Ack(success=True, outcome=ml_pb2.ACK_DUPLICATE)
         self.first_chunks.append(first)
         ack = self._accept(first, data)
-        ack.digest = hashlib.sha256(data).digest()
+        ack.digest = blake3(data).digest()
         queue = self.faults.get("after SendGradients")
         if queue:
             queue.pop(0)(self, context)
@@ -282,7 +291,7 @@ class FakeWorkerd:
                 first.shard_state_artifact,
                 first.replayed_rounds,
             )
-            self.digests[first.round, first.shard] = hashlib.sha256(data).digest()
+            self.digests[first.round, first.shard] = blake3(data).digest()
             cursor = self.cursors.get((first.round, first.shard), 0)
             self.cursors[first.round + 1, first.shard] = cursor + first.rows.count
             if first.HasField("rows"):
@@ -301,6 +310,10 @@ class FakeWorkerd:
                 self.models.append(model)
                 self.ledger = {}
             return ml_pb2.Ack(success=True, position=42)
+
+
+def model_id(version):
+    return version.to_bytes(32, "little")
 
 
 def fail(code, message="", reason=types_pb2.REASON_UNSPECIFIED):

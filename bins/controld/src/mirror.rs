@@ -74,23 +74,19 @@ impl Source for ReplicaArtifacts {
     }
 }
 
-/// Converts a row. A committed row always has a valid SHA-256, because apply refuses others.
 fn artifact_state(row: &ArtifactRow, model_version: Option<u64>) -> ArtifactStatus {
-    let digest: Option<[u8; 32]> = row.digest.as_slice().try_into().ok();
-    match (row.state, digest) {
-        (ArtifactState::ARTIFACT_BEGUN, _) => ArtifactStatus::Begun,
-        (ArtifactState::ARTIFACT_COMMITTED, Some(digest)) => ArtifactStatus::Committed(Artifact {
+    match row.state {
+        ArtifactState::ARTIFACT_BEGUN => ArtifactStatus::Begun,
+        ArtifactState::ARTIFACT_COMMITTED => ArtifactStatus::Committed(Artifact {
             artifact_id: row.artifact_id,
             name: row.name.clone(),
             kind: row.kind.clone(),
             job_id: row.job_id.clone(),
             model_version,
             total_bytes: row.total_bytes,
-            digest,
+            digest: row.digest.as_slice().try_into().ok(),
         }),
-        (ArtifactState::ARTIFACT_COMMITTED, None) | (ArtifactState::ARTIFACT_DELETING, _) => {
-            ArtifactStatus::Gone
-        }
+        ArtifactState::ARTIFACT_DELETING => ArtifactStatus::Gone,
     }
 }
 

@@ -151,7 +151,7 @@ class Step:
             TransferError: the download was corrupt several times.
             LeaseLost: the task has ended, or belongs to another attempt.
         """
-        return self._trainer.load(self._info.model_version, self._info.model_digest, params)
+        return self._trainer.load(self._info.model_version, self._info.model_id, params)
 
     def push(
         self,

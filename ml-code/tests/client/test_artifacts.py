@@ -9,6 +9,7 @@ from fake_keys import Replica, Table
 import raftgrid
 from raftgrid._client import artifacts
 from raftgrid._client.control_plane import Client
+from raftgrid._common.digests import Digests
 
 
 @pytest.fixture
@@ -36,4 +37,6 @@ def test_a_corrupt_artifact_is_never_returned(store, client):
         artifacts.get(client, artifact)
     store.damage = 0
     with pytest.raises(raftgrid.TransferError, match="SHA-256 differs"):
-        artifacts.get(client, artifact, hashlib.sha256(b"other").digest())
+        artifacts.get(client, artifact, Digests(sha256=hashlib.sha256(b"other").digest()))
+    with pytest.raises(raftgrid.TransferError, match="BLAKE3 differs"):
+        artifacts.get(client, artifact, Digests(blake3=bytes(32)))

@@ -337,23 +337,24 @@ def test_a_model_with_a_wrong_digest_or_version_is_never_loaded(workerd):
     step = next(job.rounds())
 
     def other_bytes(chunk, _context):
-        # A valid file of another model. Only the digest of the step shows it.
+        # A valid file of another model. Only the model id of the step shows it.
         data = tensor_file.to_bytes(dict(params(), b=np.ones(2)))
         chunk.data = data
         chunk.crc32c = google_crc32c.value(data)
-        chunk.digest = hashlib.sha256(data).digest()
+        chunk.model_blake3 = tensor_file.File([data]).blake3()
+        chunk.model_id = b"another"
 
     workerd.damage_chunk = other_bytes
-    with pytest.raises(raftgrid.TransferError, match="digest"):
+    with pytest.raises(raftgrid.TransferError, match="not the requested model"):
         step.load()
 
     def same_digest(chunk, _context):
-        # Only the SHA-256 of the whole file shows these wrong bytes.
+        # Only the BLAKE3 of the whole file shows these wrong bytes.
         chunk.data = bytes(reversed(chunk.data))
         chunk.crc32c = google_crc32c.value(chunk.data)
 
     workerd.damage_chunk = same_digest
-    with pytest.raises(raftgrid.TransferError, match="SHA-256 differs"):
+    with pytest.raises(raftgrid.TransferError, match="BLAKE3 differs"):
         step.load()
     workerd.damage_chunk = lambda chunk, _context: setattr(chunk, "version", 9)
     with pytest.raises(raftgrid.RaftgridError, match="requested model 0, received 9"):
@@ -444,8 +445,8 @@ def test_a_sealed_file_of_another_model_is_never_loaded(workerd):
     job = raftgrid.init()
     job.init_model(params())
     step = next(job.rounds())
-    workerd.damage_chunk = lambda chunk, _context: setattr(chunk, "digest", bytes(32))
-    with pytest.raises(raftgrid.TransferError, match="digest"):
+    workerd.damage_chunk = lambda chunk, _context: setattr(chunk, "model_id", b"another")
+    with pytest.raises(raftgrid.TransferError, match="not the requested model"):
         step.load()
     workerd.damage_chunk = lambda chunk, _context: setattr(chunk, "version", 9)
     with pytest.raises(raftgrid.RaftgridError, match="requested model 0, received 9"):

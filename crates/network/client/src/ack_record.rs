@@ -13,7 +13,7 @@ pub struct AckRecord {
     pub job_created_at_ms: i64,
     pub round: u64,
     pub shard: u32,
-    /// Of the gradient, in hex.
+    /// The BLAKE3 of the gradient, in hex.
     pub digest: String,
     pub task: String,
     /// The lease epoch. A later attempt of the task has a higher one.
@@ -48,7 +48,7 @@ impl AckRecord {
             job_created_at_ms: ledger.job_created_at_ms,
             round: head.round,
             shard: head.shard,
-            digest: hex::encode(&head.digest),
+            digest: hex::encode(&head.blake3),
             task: head.task_id.clone(),
             epoch: head.lease_epoch,
             outcome: match ack.outcome {

@@ -1,7 +1,7 @@
 //! Uploads and downloads of artifacts. They are verified, and continue on another endpoint if one
 //! fails.
 
-use raftgrid_os::digest::Hasher;
+use raftgrid_os::digest::{Algorithm, Hasher};
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES_MAX};
 use std::cell::Cell;
 use std::io::{SeekFrom, Write};
@@ -30,14 +30,25 @@ pub struct Upload {
     pub keep: u32,
     /// The job with which it is deleted, or "" for none.
     pub job_id: String,
+    /// Of its digest. Only the state of a shard may have a BLAKE3.
+    pub algorithm: Algorithm,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ArtifactHead {
     pub artifact_id: String,
     pub total_bytes: u64,
-    /// SHA-256.
+    /// SHA-256. It is empty for gradients, updates and states.
     pub digest: Vec<u8>,
+    /// Of those that have no SHA-256.
+    pub blake3: Vec<u8>,
+}
+
+impl ArtifactHead {
+    /// Returns the one digest that it has.
+    pub fn file_digest(&self) -> &[u8] {
+        if self.blake3.is_empty() { &self.digest } else { &self.blake3 }
+    }
 }
 
 impl Client {
@@ -49,7 +60,7 @@ impl Client {
         source: &mut dyn ReadSeek,
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<PutArtifactResponse, ClientError> {
-        let (total_bytes, digest) = measure(source)?;
+        let (total_bytes, digest) = measure(source, upload.algorithm)?;
         let mut head = PutArtifactChunk::new();
         head.set_name(upload.name.clone());
         head.set_kind(upload.kind.clone());
@@ -57,7 +68,10 @@ impl Client {
         head.set_keep(upload.keep);
         head.set_job_id(upload.job_id.clone());
         head.set_total_bytes(total_bytes);
-        head.set_digest(digest.to_vec());
+        match upload.algorithm {
+            Algorithm::Sha256 => head.set_digest(digest.to_vec()),
+            Algorithm::Blake3 => head.set_blake3(digest.to_vec()),
+        }
         head.set_request_id(request_id());
         let timer = self.transfer_timer();
         self.retry_while(&|| timer.retry_time_left(), |endpoint| {
@@ -118,7 +132,7 @@ impl Client {
         target: &mut dyn Write,
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<ArtifactHead, ClientError> {
-        let mut verifier = Verifier::new(ARTIFACT_BYTES_MAX);
+        let mut verifier = Verifier::new(ARTIFACT_BYTES_MAX, Algorithm::Sha256);
         let mut head: Option<ArtifactHead> = None;
         let timer = self.transfer_timer();
         self.retry_while(&|| timer.retry_time_left(), |endpoint| {
@@ -154,7 +168,7 @@ impl Client {
         let head = head.ok_or_else(|| {
             ClientError::Internal("the artifact's first chunk is missing".to_owned())
         })?;
-        let announced = (!head.digest.is_empty()).then_some(head.digest.as_slice());
+        let announced = Some(head.file_digest()).filter(|digest| !digest.is_empty());
         verifier.finish(Some(head.total_bytes), announced)?;
         Ok(head)
     }
@@ -234,17 +248,24 @@ fn write_chunk(
             artifact_id: chunk.get_artifact_id().to_owned(),
             total_bytes: chunk.get_total_bytes(),
             digest: chunk.get_digest().to_vec(),
+            blake3: chunk.get_blake3().to_vec(),
         });
+        if !chunk.blake3.is_empty() {
+            *verifier = Verifier::new(ARTIFACT_BYTES_MAX, Algorithm::Blake3);
+        }
     }
     verifier.chunk(chunk.get_offset(), chunk.get_data(), Some(chunk.get_crc32c()))?;
     target.write_all(chunk.get_data())?;
     Ok(())
 }
 
-/// Returns the size and SHA-256 of a source, from its start.
-fn measure(source: &mut dyn ReadSeek) -> Result<(u64, [u8; 32]), ClientError> {
+/// Returns the size and the digest of a source, from its start.
+fn measure(
+    source: &mut dyn ReadSeek,
+    algorithm: Algorithm,
+) -> Result<(u64, [u8; 32]), ClientError> {
     source.seek(SeekFrom::Start(0))?;
-    let mut hash = Hasher::sha256();
+    let mut hash = Hasher::new(algorithm);
     let mut total_bytes = 0;
     loop {
         let data = read_chunk(source, CHUNK_BYTES_MAX)?;
@@ -273,7 +294,7 @@ mod tests {
     #[test]
     fn a_corrupt_chunk_is_not_written() {
         let mut head = None;
-        let mut verifier = Verifier::new(100);
+        let mut verifier = Verifier::new(100, Algorithm::Sha256);
         let mut target = Vec::new();
         write_chunk(&chunk(0, b"abc", 6), &mut head, &mut verifier, &mut target).expect("good");
         let mut bad = chunk(3, b"def", 6);
@@ -288,7 +309,7 @@ mod tests {
     fn a_source_is_measured_from_its_start() {
         let mut source = std::io::Cursor::new(b"hello".to_vec());
         source.set_position(3);
-        let (total, digest) = measure(&mut source).expect("memory");
+        let (total, digest) = measure(&mut source, Algorithm::Sha256).expect("memory");
         assert_eq!(total, 5);
         assert_eq!(digest, Hasher::sha256().digest_with(b"hello"));
     }

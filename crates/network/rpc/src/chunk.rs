@@ -1,6 +1,6 @@
 //! Splits bytes into chunks, and verifies received chunks.
 
-use raftgrid_os::digest::Hasher;
+use raftgrid_os::digest::{Algorithm, Hasher};
 use raftgrid_proto::limits::CHUNK_BYTES_MAX;
 
 /// Returns a buffer for the data of a chunk, with at most `CHUNK_BYTES_MAX` bytes that the caller
@@ -45,7 +45,7 @@ pub enum ChunkError {
     #[error("{got} bytes instead of {expected}")]
     Short { got: u64, expected: u64 },
     /// The content isn't the announced one.
-    #[error("SHA-256 differs from the one announced")]
+    #[error("the digest differs from the one announced")]
     Digest,
 }
 
@@ -105,7 +105,7 @@ impl Sequence {
     }
 }
 
-/// Like `Sequence`, but also computes and verifies the SHA-256.
+/// Like `Sequence`, but also computes and verifies a digest.
 pub struct Verifier {
     sequence: Sequence,
     hash: Hasher,
@@ -113,8 +113,8 @@ pub struct Verifier {
 
 impl Verifier {
     /// Starts a stream of at most `bytes_max` bytes.
-    pub fn new(bytes_max: u64) -> Self {
-        Self { sequence: Sequence::new(bytes_max), hash: Hasher::sha256() }
+    pub fn new(bytes_max: u64, algorithm: Algorithm) -> Self {
+        Self { sequence: Sequence::new(bytes_max), hash: Hasher::new(algorithm) }
     }
 
     pub fn received(&self) -> u64 {
@@ -133,7 +133,7 @@ impl Verifier {
         Ok(())
     }
 
-    /// Ends the stream and returns its SHA-256. `total` and `digest` are the announced values, if
+    /// Ends the stream and returns its digest. `total` and `digest` are the announced values, if
     /// any.
     pub fn finish(self, total: Option<u64>, digest: Option<&[u8]>) -> Result<[u8; 32], ChunkError> {
         self.sequence.finish(total)?;

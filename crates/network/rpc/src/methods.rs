@@ -273,6 +273,8 @@ methods! {
         (FragmentChunk) -> FragmentReceipt;
     PEER_GET_FRAGMENT [OtherPort]: ServerStreaming "/raftgrid.v1.PeerService/GetFragment"
         (GetFragmentRequest) -> FragmentChunk;
+    PEER_START_CHECKPOINT [OtherPort]: Unary "/raftgrid.v1.PeerService/StartCheckpoint"
+        (StartCheckpointRequest) -> StartCheckpointResponse;
     PEER_CHECK_BOOTSTRAP [OtherPort]: Unary "/raftgrid.v1.PeerService/CheckBootstrap"
         (CheckBootstrapRequest) -> CheckBootstrapResponse;
     PEER_PROPOSE [OtherPort]: Unary "/raftgrid.v1.PeerService/Propose"

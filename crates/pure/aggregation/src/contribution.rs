@@ -84,16 +84,6 @@ impl<'a> Contribution<'a> {
         Self { factor, ..self }
     }
 
-    /// Returns the bytes of tensor `index`. The contribution must not be encoded.
-    pub(crate) fn raw(&self, index: usize) -> &'a [u8] {
-        match &self.values[index] {
-            Values::F64(data) | Values::F32(data) => data,
-            Values::F16(_) | Values::Bf16(_) | Values::Quantized { .. } | Values::Zeros => {
-                unreachable!("a model is never encoded")
-            }
-        }
-    }
-
     /// Returns for each tensor whether it is a change.
     pub(crate) fn changes(&self) -> &[bool] {
         &self.changes

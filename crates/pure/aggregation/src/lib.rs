@@ -7,8 +7,8 @@
 //!
 //! Two implementations produce the same bytes:
 //!
-//! - [`slices`] sums a round slice by slice, on one machine or on several, and [`streamed`] applies
-//!   the result. They read each file through a [`Source`], with bounded memory. Clusters use them.
+//! - [`slices`] sums a round and applies the result, slice by slice, on one machine or on several.
+//!   It reads each file through a [`Source`], with bounded memory. Clusters use it.
 //! - [`aggregate`](mod@aggregate) works on bytes in memory. Tests compare the other one with it.
 //!
 //! **Equal inputs give equal bytes on every machine.** The arithmetic uses only `+ − × ÷ √` of IEEE
@@ -43,7 +43,6 @@ pub mod seed;
 pub mod slices;
 mod sorting_network;
 pub mod source;
-pub mod streamed;
 pub mod tensor_file;
 pub mod tensor_file_error;
 pub mod train_error;
@@ -64,8 +63,8 @@ pub use quantization::Bits;
 pub use rule::RoundRule;
 pub use schedule::{Schedule, ScheduleError};
 pub use seed::shard_seed;
+pub use slices::{Inputs, Outputs, apply_update};
 pub use source::{Sink, Source, SourceError};
-pub use streamed::{Outputs, apply_update};
 pub use tensor_file::{Layout, TensorFile, TensorSpec};
 pub use tensor_file_error::TensorFileError;
 pub use train_error::TrainError;

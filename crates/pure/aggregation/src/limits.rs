@@ -19,8 +19,6 @@ pub const NORM_BLOCK_ELEMENTS: usize = 4096;
 pub const NORM_LANES: usize = 16;
 /// Number of bytes that are checked at a time, for elements of eight bytes; half as many for four.
 pub const CHECK_WINDOW_BYTES: usize = 1024 * 1024;
-/// Number of elements of an update that are applied at a time.
-pub const APPLY_WINDOW_ELEMENTS: usize = 128 * 1024;
 /// Number of slices of a model, unless they would have more than `SLICE_ELEMENTS_MAX` elements, or
 /// less than a block of quantized values. Each slice costs two calls for each worker, and the calls
 /// for a small one take longer than its bytes.

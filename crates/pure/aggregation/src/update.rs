@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use safetensors::Dtype as FileDtype;
 
-use crate::contribution::{CHANGE_SUFFIX, Contribution, SCALE_SUFFIX};
+use crate::contribution::{CHANGE_SUFFIX, SCALE_SUFFIX};
 use crate::dtype::Dtype;
 use crate::header::{HeaderWriter, parse_header};
 use crate::mean::Mean;
@@ -63,15 +63,6 @@ pub(crate) fn pieces<'a>(
         Some(Quantized { integers, scales }) => (integers.as_slice(), scales.as_slice()),
         None => (plain, &[][..]),
     })
-}
-
-/// Returns a window of an update as the optimizer takes it.
-pub(crate) fn decode(update: &Contribution<'_>) -> Mean {
-    Mean {
-        data: update.decode(0..update.layout().elements()),
-        weight_sum: 1.0,
-        changes: update.changes().to_vec(),
-    }
 }
 
 /// What all contributions of a round have in common for one tensor.

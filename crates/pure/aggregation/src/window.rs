@@ -136,34 +136,37 @@ pub(crate) fn read_ranges(
     Ok(places)
 }
 
-/// Writes `data`, which is the concatenated content of the (offset, length) ranges in `starts`.
-/// Adjacent ranges are written together.
+/// Joins adjacent (offset, length) ranges of a file. Returns the offset of each run, and its place
+/// in the concatenated content of all ranges.
+fn runs(ranges: impl IntoIterator<Item = (u64, usize)>) -> Vec<(u64, Range<usize>)> {
+    let mut runs: Vec<(u64, Range<usize>)> = Vec::new();
+    let mut at = 0;
+    for (start, bytes) in ranges {
+        match runs.last_mut() {
+            Some((first, place)) if *first + place.len() as u64 == start => place.end += bytes,
+            _ => runs.push((start, at..at + bytes)),
+        }
+        at += bytes;
+    }
+    runs
+}
+
+/// Fills `data` with the content of these (offset, length) ranges, one after the other.
+pub(crate) fn read_concatenated(
+    source: &dyn Source,
+    ranges: impl IntoIterator<Item = (u64, usize)>,
+    data: &mut [u8],
+) -> Result<(), SourceError> {
+    runs(ranges).into_iter().try_for_each(|(start, place)| source.read_at(start, &mut data[place]))
+}
+
+/// Writes `data`, which is the concatenated content of these (offset, length) ranges.
 pub(crate) fn write_ranges(
     sink: &mut dyn Sink,
-    starts: impl IntoIterator<Item = (u64, usize)>,
+    ranges: impl IntoIterator<Item = (u64, usize)>,
     data: &[u8],
 ) -> Result<(), SourceError> {
-    let mut run: Option<(u64, Range<usize>)> = None;
-    let mut at = 0;
-    for (start, bytes) in starts {
-        let place = at..at + bytes;
-        at = place.end;
-        run = match run {
-            Some((first, held)) if first + held.len() as u64 == start => {
-                Some((first, held.start..place.end))
-            }
-            other => {
-                if let Some((first, held)) = other {
-                    sink.write_at(first, &data[held])?;
-                }
-                Some((start, place))
-            }
-        };
-    }
-    match run {
-        Some((first, held)) => sink.write_at(first, &data[held]),
-        None => Ok(()),
-    }
+    runs(ranges).into_iter().try_for_each(|(start, place)| sink.write_at(start, &data[place]))
 }
 
 #[cfg(test)]

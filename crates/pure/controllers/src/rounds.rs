@@ -1,6 +1,7 @@
 //! Aggregates sealed rounds and commits their models. Requests Aggregate; proposes CommitModel
 //! together with the assignments of the next round, and then requests Checkpoint. After repeated
-//! failures it proposes FailJob, which pauses the job, or fails it if its data are the cause.
+//! failures it proposes FailJob, which pauses the job, or fails it if its data are the cause. After
+//! a job's last round, it repeats Checkpoint until the job has completed.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +25,7 @@ enum Stage {
     Requested(Millis),
     /// Aggregate is due at this time, for the first time or again after a failure.
     Waiting(Millis),
-    /// The aggregated model is durable. CommitModel is proposed until the row shows the commit.
+    /// The update is durable. CommitModel is proposed until the row shows the commit.
     Committing { commit: Box<CommitModel>, proposed: bool },
 }
 
@@ -43,6 +44,14 @@ struct Aggregation {
 pub(crate) struct Rounds {
     /// By job sequence.
     aggregations: BTreeMap<u64, Aggregation>,
+    /// By the sequence of a job that stores its last model.
+    final_checkpoints: BTreeMap<u64, Retry>,
+}
+
+#[derive(Debug)]
+struct Retry {
+    due: Millis,
+    pause_ms: u64,
 }
 
 impl Rounds {
@@ -104,12 +113,13 @@ impl Rounds {
                 .is_some_and(|view| sealed_round(view) == Some(aggregation.round));
             if let Stage::Committing { commit, .. } = &aggregation.stage
                 && !is_sealed
-                && !commit.update_parts.is_empty()
             {
-                actions.push(Action::Checkpoint { model_artifact: commit.model_artifact });
+                let job_id = commit.job_id.clone();
+                actions.push(Action::Checkpoint { job_id, model_artifact: commit.model_artifact });
             }
             is_sealed
         });
+        self.request_final_checkpoints(now, view, actions);
         for (sequence, job) in view.driven_jobs() {
             let Some(round) = sealed_round(job) else { continue };
             let aggregation =
@@ -135,6 +145,24 @@ impl Rounds {
         }
     }
 
+    fn request_final_checkpoints(&mut self, now: Millis, view: &View, actions: &mut Vec<Action>) {
+        let is_storing = |job: &JobView| job.row.get_job().phase == JobPhase::JOB_STORING;
+        self.final_checkpoints
+            .retain(|sequence, _| view.jobs.get(sequence).is_some_and(is_storing));
+        for (sequence, job) in view.driven_jobs().filter(|(_, job)| is_storing(job)) {
+            let first = Retry { due: now, pause_ms: AGGREGATE_PAUSE_MS };
+            let retry = self.final_checkpoints.entry(sequence).or_insert(first);
+            if retry.due > now {
+                continue;
+            }
+            retry.due = now + retry.pause_ms;
+            retry.pause_ms = (2 * retry.pause_ms).min(AGGREGATE_PAUSE_MS_MAX);
+            let job = job.row.get_job();
+            let model_artifact = job.model_artifact.parse().unwrap_or(0);
+            actions.push(Action::Checkpoint { job_id: job.job_id.clone(), model_artifact });
+        }
+    }
+
     pub(crate) fn next_wake(&self) -> Option<Millis> {
         let waiting =
             self.aggregations.values().filter_map(|aggregation| match aggregation.stage {
@@ -142,7 +170,7 @@ impl Rounds {
                 Stage::Requested(until) => Some(until),
                 Stage::Waiting(_) | Stage::Committing { .. } => None,
             });
-        waiting.min()
+        waiting.chain(self.final_checkpoints.values().map(|retry| retry.due)).min()
     }
 }
 

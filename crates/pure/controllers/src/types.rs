@@ -171,9 +171,9 @@ pub enum Action {
     },
     /// Aggregate a sealed round in the background, and answer with `Input::Aggregated`.
     Aggregate { job_id: String, round: u64 },
-    /// A round with an update has ended. If this model is derived from many updates, store it in
-    /// the background. There is no answer: after a failure, the next model is stored.
-    Checkpoint { model_artifact: u64 },
+    /// This is the job's newest model. Make a checkpoint in the background if one is due, or if the
+    /// job has no further round. There is no answer.
+    Checkpoint { job_id: String, model_artifact: u64 },
     /// Move the new rounds of this job's archive into an artifact, in the background. There is no
     /// answer: after a failure, they go with the next ones.
     Archive { job_sequence: u64 },

@@ -4,6 +4,7 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 pub mod aggregators;
+mod artifact_digests;
 pub mod checkpoints;
 pub mod erasure_code;
 pub mod exit_code;

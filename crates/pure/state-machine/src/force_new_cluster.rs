@@ -111,7 +111,7 @@ fn recount(layer: &mut Layer<'_>) -> Result<(), RowsError> {
 }
 
 fn receipts(row: &ArtifactRow) -> RepeatedField<Receipt> {
-    let one =
-        |node: &u64| Receipt { node_id: *node, digest: row.digest.clone(), ..Receipt::default() };
+    let digest = row.file_digest();
+    let one = |node: &u64| Receipt { node_id: *node, digest: digest.to_vec(), ..Receipt::new() };
     row.placement.iter().map(one).collect()
 }

@@ -331,8 +331,10 @@ fn check_job(
     let waits_for_trainers = has_outputs || job.pins_shards;
     let fits_phase = match job.phase {
         JobPhase::JOB_COMPLETED => is_done,
-        JobPhase::JOB_STORING => is_done && waits_for_trainers && open > 0,
-        JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED => !is_done || waits_for_trainers,
+        JobPhase::JOB_STORING => is_done && (row.awaits_model || (waits_for_trainers && open > 0)),
+        JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED => {
+            !is_done || waits_for_trainers || row.awaits_model
+        }
         _ => !is_done,
     };
     if job.get_spec().has_train() && !fits_phase {

@@ -1,7 +1,7 @@
 //! The hashes and outcomes of the gradient ledger. The leader, the commands and the audit use them.
 
 use raftgrid_proto::v1::{
-    Combine, ContributionRow, JobRow, LedgerRound, Optimizer, RoundPhase, RoundRow,
+    Combine, ContributionRow, Job, JobRow, LedgerRound, Optimizer, RoundPhase, RoundRow,
 };
 use sha2::{Digest as _, Sha256};
 
@@ -27,7 +27,7 @@ pub const WITHDRAWN: &str = "WITHDRAWN";
 pub struct InputContribution<'a> {
     /// Number of the shard.
     pub shard: u32,
-    /// SHA-256 of the gradient.
+    /// BLAKE3 of the gradient.
     pub digest: &'a [u8],
     /// The bits of its f64 weight.
     pub weight_bits: u64,
@@ -35,13 +35,11 @@ pub struct InputContribution<'a> {
     pub rows: Option<[u64; 3]>,
 }
 
-/// Everything that determines the bytes of model r + 1.
+/// Everything that determines the update of round r, and how it is applied.
 #[derive(Clone, Debug)]
 pub struct RoundInputs<'a> {
-    /// SHA-256 of model r.
-    pub model_digest: &'a [u8],
-    /// SHA-256 of the optimizer's state r; empty for r = 0.
-    pub optimizer_state_digest: &'a [u8],
+    /// BLAKE3 of model r.
+    pub model_blake3: &'a [u8],
     /// Accepted contributions in shard order.
     pub contributions: Vec<InputContribution<'a>>,
     /// The optimizer and its settings.
@@ -66,8 +64,7 @@ impl<'a> RoundInputs<'a> {
             rows: entry.rows.as_ref().map(|span| [span.total, span.first, span.count]),
         });
         Self {
-            model_digest: &round.input_model_digest,
-            optimizer_state_digest: &round.input_optimizer_state_digest,
+            model_blake3: &round.model_blake3,
             contributions: contributions.collect(),
             optimizer: round.get_optimizer(),
             combine: round.get_combine(),
@@ -86,8 +83,7 @@ impl<'a> RoundInputs<'a> {
     ) -> Self {
         let accepted = contributions.iter().filter(|row| !row.digest.is_empty());
         Self {
-            model_digest: &round.input_model_digest,
-            optimizer_state_digest: &round.input_optimizer_state_digest,
+            model_blake3: known_model(round, contributions).unwrap_or_default(),
             contributions: accepted
                 .map(|row| InputContribution {
                     shard: row.shard,
@@ -114,6 +110,30 @@ impl<'a> RoundInputs<'a> {
     }
 }
 
+/// Returns what identifies the newest model of a job, also before any machine has computed it.
+pub fn newest_model_id(job: &Job) -> &[u8] {
+    if job.ledger_hash.is_empty() { &job.model_digest } else { &job.ledger_hash }
+}
+
+/// Returns the BLAKE3 of a round's model, if a replica has confirmed it, or if all gradients that
+/// name one agree and come from more than one node.
+pub fn known_model<'a>(
+    round: &'a RoundRow,
+    contributions: &'a [ContributionRow],
+) -> Option<&'a [u8]> {
+    if !round.model_blake3.is_empty() {
+        return Some(&round.model_blake3);
+    }
+    let model_of = |row: &'a ContributionRow| row.get_description().get_model_blake3();
+    let witnesses = || contributions.iter().filter(|row| !model_of(row).is_empty());
+    let first = witnesses().next()?;
+    let all_agree = witnesses().all(|row| model_of(row) == model_of(first))
+        || raftgrid_base::mutant::on("models_not_compared");
+    let has_second_node = witnesses().any(|row| row.node_id != first.node_id)
+        || raftgrid_base::mutant::on("one_witness_is_enough");
+    (all_agree && has_second_node).then(|| model_of(first))
+}
+
 /// Returns the inputs hash of a round. Each part is hashed with its length.
 pub fn round_inputs_hash(inputs: &RoundInputs<'_>) -> [u8; 32] {
     let mut hash = Sha256::new();
@@ -123,8 +143,7 @@ pub fn round_inputs_hash(inputs: &RoundInputs<'_>) -> [u8; 32] {
     };
     part(b"raftgrid round inputs 1");
     part(inputs.algorithm_id.as_bytes());
-    part(inputs.model_digest);
-    part(inputs.optimizer_state_digest);
+    part(inputs.model_blake3);
     part(inputs.bundle_digest);
     optimizer_parts(inputs, &mut part);
     part(inputs.combine.strategy.as_bytes());
@@ -178,11 +197,10 @@ fn optimizer_parts(inputs: &RoundInputs<'_>, part: &mut impl FnMut(&[u8])) {
     }
 }
 
-/// Returns the next hash of the chain over committed rounds. `model_digest` is that of model r + 1.
-/// `previous` is empty for round 0.
-pub fn chain_hash(previous: &[u8], inputs_hash: &[u8], model_digest: &[u8]) -> [u8; 32] {
+/// Returns the next hash of the chain over committed rounds. `previous` is empty for round 0.
+pub fn chain_hash(previous: &[u8], inputs_hash: &[u8], update_digest: &[u8]) -> [u8; 32] {
     let mut hash = Sha256::new();
-    for bytes in [previous, inputs_hash, model_digest] {
+    for bytes in [previous, inputs_hash, update_digest] {
         hash.update((bytes.len() as u64).to_be_bytes());
         hash.update(bytes);
     }
@@ -210,8 +228,7 @@ mod tests {
         let no_optimizer = Optimizer::default();
         let no_combine = Combine::default();
         let mut inputs = RoundInputs {
-            model_digest: &[3; 32],
-            optimizer_state_digest: &[4; 32],
+            model_blake3: &[3; 32],
             contributions: vec![contribution(0, 1.0), contribution(1, 2.0)],
             optimizer: &no_optimizer,
             combine: &no_combine,
@@ -228,7 +245,7 @@ mod tests {
     /// Ledgers are verified with this hash, so it must not change after a release.
     #[test]
     fn the_hash_is_that_of_format_1() {
-        assert_eq!(crate::text_limits::short_hex(&hash(|_, _, _| ())), "59530f814c64");
+        assert_eq!(crate::text_limits::short_hex(&hash(|_, _, _| ())), "3be857a9063d");
     }
 
     #[test]
@@ -241,9 +258,7 @@ mod tests {
         };
         let mut all = vec![
             hash(|_, _, _| ()),
-            hash(|inputs, _, _| inputs.model_digest = &[9; 32]),
-            hash(|inputs, _, _| inputs.optimizer_state_digest = &[9; 32]),
-            hash(|inputs, _, _| inputs.optimizer_state_digest = &[]),
+            hash(|inputs, _, _| inputs.model_blake3 = &[9; 32]),
             hash(|inputs, _, _| inputs.bundle_digest = &[9; 32]),
             hash(|inputs, _, _| inputs.algorithm_id = "other"),
             hash(|inputs, _, _| inputs.contributions.swap(0, 1)),

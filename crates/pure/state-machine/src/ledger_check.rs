@@ -20,7 +20,6 @@ pub struct LedgerFault {
 pub struct LedgerCheck {
     rounds: u64,
     chain_hash: Vec<u8>,
-    model_digest: Vec<u8>,
     /// By shard: the row after the last one that it has used.
     cursors: BTreeMap<u32, u64>,
     fault: Option<LedgerFault>,
@@ -34,10 +33,9 @@ impl LedgerCheck {
         }
         self.rounds += 1;
         self.chain_hash.clone_from(&round.chain_hash);
-        self.model_digest.clone_from(&round.model_digest);
     }
 
-    /// Fails unless all rounds were right, and lead to the model of `job`.
+    /// Fails unless all rounds were right, and lead to the hash of `job`.
     pub fn finish(self, job: &AuditJobResponse) -> Result<(), LedgerFault> {
         let fault = |what| Err(LedgerFault { round: self.rounds, what });
         if let Some(first) = self.fault {
@@ -46,8 +44,6 @@ impl LedgerCheck {
             fault("it is missing")
         } else if self.chain_hash != job.ledger_hash {
             fault("the job has another hash than its rounds")
-        } else if self.rounds > 0 && self.model_digest != job.model_digest {
-            fault("the job has another model than its rounds")
         } else {
             Ok(())
         }
@@ -55,11 +51,9 @@ impl LedgerCheck {
 
     fn fault_of(&mut self, round: &LedgerRound) -> Option<&'static str> {
         let inputs_hash = round_inputs_hash(&RoundInputs::from_archive(round));
-        let hash = chain_hash(&self.chain_hash, &inputs_hash, &round.model_digest);
+        let hash = chain_hash(&self.chain_hash, &inputs_hash, &round.update_digest);
         if round.round != self.rounds {
             Some("it is missing")
-        } else if round.round > 0 && round.input_model_digest != self.model_digest {
-            Some("it begins with another model than the round before has made")
         } else if round.entries.len() < round.expected as usize {
             Some("a gradient is lost")
         } else if !round.entries.is_sorted_by(|one, next| one.shard < next.shard) {

@@ -80,7 +80,7 @@ pub use invariants::check_invariants;
 pub use kv_write::KvWrite;
 pub use ledger::{
     ALGORITHM_ID, InputContribution, LEDGER_KIND, PLATFORM, RoundInputs, WITHDRAWN, chain_hash,
-    round_inputs_hash,
+    known_model, newest_model_id, round_inputs_hash,
 };
 pub use ledger_check::{LedgerCheck, LedgerFault};
 pub use next_version::NEWEST_KEY_BYTES_MAX;

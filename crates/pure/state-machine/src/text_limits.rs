@@ -84,7 +84,7 @@ pub(crate) fn check_bytes(field: &str, bytes: usize, bytes_max: usize) -> Result
 /// Checks that `digest` can be a SHA-256.
 pub(crate) fn check_digest(field: &str, digest: &[u8]) -> Result<(), Fault> {
     if digest.len() != 32 {
-        return Err(invalid(field, format!("a SHA-256 has 32 bytes, this has {}", digest.len())));
+        return Err(invalid(field, format!("a digest has 32 bytes, this has {}", digest.len())));
     }
     Ok(())
 }

@@ -107,7 +107,7 @@ mod tests {
             job_id: text(),
             model_version: None,
             total_bytes: bytes,
-            digest: [0; 32],
+            digest: Some([0; 32]),
         })
     }
 

@@ -73,33 +73,49 @@ fn part_bytes(total_bytes: u64) -> u64 {
 impl Copier<'_> {
     /// Sends the objects that are missing.
     pub(crate) fn copy(&mut self, artifact: &Artifact) -> Result<CopyOutcome, Failure> {
-        let blob = self.keys.blob(&artifact.digest);
+        let digest = &artifact.digest.map_or_else(|| self.sha256_of(artifact), Ok)?;
+        let blob = self.keys.blob(digest);
         let pointer = self.keys.pointer(artifact);
         let mut copied = CopyOutcome::Found;
         if self.store.size(&blob)? != Some(artifact.total_bytes) {
             let body = self.source.open(artifact.artifact_id).map_err(Failure::of_artifact)?;
-            self.send(artifact, body)?;
+            self.send(artifact, digest, body)?;
             copied = CopyOutcome::Sent;
         }
         if self.store.size(&pointer)?.is_none() {
-            self.store.put(&pointer, self.keys.pointer_text(artifact))?;
+            self.store.put(&pointer, self.keys.pointer_text(artifact, digest))?;
             copied = CopyOutcome::Sent;
         }
         Ok(copied)
     }
 
-    fn send(&mut self, artifact: &Artifact, mut body: Box<dyn Body>) -> Result<(), Failure> {
-        let blob = self.keys.blob(&artifact.digest);
+    fn sha256_of(&self, artifact: &Artifact) -> Result<[u8; 32], Failure> {
+        let mut body = self.source.open(artifact.artifact_id).map_err(Failure::of_artifact)?;
+        let mut hash = Sha256::new();
+        for at in (0..artifact.total_bytes).step_by(PART_BYTES as usize) {
+            hash.update(read(&mut *body, at, PART_BYTES.min(artifact.total_bytes - at))?);
+            self.check_leader()?;
+        }
+        Ok(hash.finalize().into())
+    }
+
+    fn send(
+        &mut self,
+        artifact: &Artifact,
+        digest: &[u8; 32],
+        mut body: Box<dyn Body>,
+    ) -> Result<(), Failure> {
+        let blob = self.keys.blob(digest);
         let total = artifact.total_bytes;
         let size = part_bytes(total);
         if total <= size {
             let bytes = read(&mut *body, 0, total)?;
-            check_digest(artifact, Sha256::digest(&bytes).into())?;
+            check_digest(digest, Sha256::digest(&bytes).into())?;
             self.check_leader()?;
             self.store.put(&blob, bytes)?;
             return self.count_sent(total);
         }
-        let note = self.keys.upload(&artifact.digest, self.node);
+        let note = self.keys.upload(digest, self.node);
         let mut parts = self.store.begin(&blob, &note)?;
         let mut hash = Sha256::new();
         let sent = (0..total.div_ceil(size)).try_for_each(|number| {
@@ -112,7 +128,7 @@ impl Copier<'_> {
             self.store.part(&mut parts, bytes)?;
             self.count_sent(length)
         });
-        let whole = sent.and_then(|()| check_digest(artifact, hash.finalize().into()));
+        let whole = sent.and_then(|()| check_digest(digest, hash.finalize().into()));
         match whole.and_then(|()| self.store.complete(&mut parts)) {
             Ok(()) => Ok(()),
             Err(failure) => {
@@ -155,8 +171,8 @@ fn read(body: &mut dyn Body, offset: u64, length: u64) -> Result<Vec<u8>, Failur
     Ok(bytes)
 }
 
-fn check_digest(artifact: &Artifact, digest: [u8; 32]) -> Result<(), Failure> {
-    if digest == artifact.digest {
+fn check_digest(expected: &[u8; 32], found: [u8; 32]) -> Result<(), Failure> {
+    if found == *expected {
         Ok(())
     } else {
         Err(Failure::Artifact("the SHA-256 of the bytes doesn't match the artifact's".to_owned()))

@@ -101,8 +101,8 @@ impl Keys {
     }
 
     /// Returns the content of an artifact's pointer.
-    pub(crate) fn pointer_text(&self, artifact: &Artifact) -> Vec<u8> {
-        let sha256 = hex::encode(&artifact.digest);
+    pub(crate) fn pointer_text(&self, artifact: &Artifact, digest: &[u8; 32]) -> Vec<u8> {
+        let sha256 = hex::encode(digest);
         let pointer = Pointer {
             artifact_id: artifact.artifact_id,
             cluster_id: &self.cluster_id,
@@ -135,7 +135,7 @@ mod tests {
             job_id,
             model_version,
             total_bytes: 9,
-            digest: [0xab; 32],
+            digest: Some([0xab; 32]),
         }
     }
 
@@ -164,7 +164,7 @@ mod tests {
         let note = keys.upload(&[0xab; 32], 3);
         assert_eq!(keys.noted_object(&note), Some(keys.blob(&[0xab; 32])));
         assert_eq!(keys.noted_object(&keys.below(["uploads", "..@3"])), None);
-        let text = String::from_utf8(keys.pointer_text(&model)).unwrap();
+        let text = String::from_utf8(keys.pointer_text(&model, &[0xab; 32])).unwrap();
         let value: serde_json::Value = serde_json::from_str(&text).unwrap();
         assert_eq!(
             (value["model_version"].as_u64(), value["total_bytes"].as_u64()),

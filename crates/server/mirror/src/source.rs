@@ -16,8 +16,8 @@ pub struct Artifact {
     /// Version of the job's model, if it is one.
     pub model_version: Option<u64>,
     pub total_bytes: u64,
-    /// SHA-256 of the content.
-    pub digest: [u8; 32],
+    /// SHA-256 of the content. `None`: its row has none, so the mirror computes it.
+    pub digest: Option<[u8; 32]>,
 }
 
 /// State of an artifact, according to its row.

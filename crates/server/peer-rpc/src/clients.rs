@@ -10,7 +10,7 @@ use grpcio::{CallOption, Client, WriteFlags};
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES};
 use raftgrid_proto::v1::{
     CommandBatch, CommandReply, ForwardRequest, ForwardResponse, FragmentChunk, GetFragmentRequest,
-    ProposeRequest, ReadIndexRequest,
+    ProposeRequest, ReadIndexRequest, StartCheckpointRequest,
 };
 use raftgrid_raft_driver::NodeId;
 use raftgrid_replica::ports::{
@@ -20,6 +20,7 @@ use raftgrid_rpc::answer::{ask, ask_now};
 use raftgrid_rpc::chunk::{Sequence, chunk_buffer};
 use raftgrid_rpc::methods::{
     PEER_FORWARD, PEER_GET_FRAGMENT, PEER_PROPOSE, PEER_PUT_FRAGMENT, PEER_READ_INDEX,
+    PEER_START_CHECKPOINT,
 };
 use raftgrid_rpc::sink::{OpenStream, RequestSink};
 use raftgrid_rpc::wait::within;
@@ -173,6 +174,22 @@ impl Peers for PeerClients {
             CallError::Unavailable(format!("replica {node} sent an empty stream"))
         })?;
         sequence.finish(Some(total)).map_err(corrupt)
+    }
+
+    fn start_checkpoint(
+        &self,
+        node: u64,
+        job_id: &str,
+        model_artifact: u64,
+    ) -> Result<(), CallError> {
+        let client = self.connected(node, ChannelKind::Control)?;
+        let mut request = StartCheckpointRequest::new();
+        request.set_hello(self.connections.hello(node));
+        request.set_job_id(job_id.to_owned());
+        request.set_model_artifact(model_artifact);
+        let option = CallOption::default().timeout(limits::FRAGMENT_TIME_MIN);
+        let answer = ask_now(&client, &PEER_START_CHECKPOINT.method, &request, option);
+        answer.map(drop).map_err(|error| from_grpc(error, false))
     }
 
     fn run_hedged(

@@ -66,6 +66,7 @@ impl PeerService {
     pub fn build(self) -> grpcio::Service {
         let put = self.clone();
         let get = self.clone();
+        let checkpoint = self.clone();
         let propose = self.clone();
         let read_index = self.clone();
         Handlers::new()
@@ -74,6 +75,9 @@ impl PeerService {
             })
             .duplex(&methods::PEER_GET_FRAGMENT, move |ctx, stream, sink| {
                 get.get(&ctx, stream, sink)
+            })
+            .client_streaming(&methods::PEER_START_CHECKPOINT, move |ctx, stream, sink| {
+                checkpoint.start_checkpoint(&ctx, (stream, sink))
             })
             .client_streaming(&methods::PEER_PROPOSE, move |ctx, stream, sink| {
                 propose.propose(&ctx, (stream, sink))
@@ -143,6 +147,19 @@ impl PeerService {
                 }
             },
         );
+    }
+
+    fn start_checkpoint(
+        &self,
+        ctx: &RpcContext<'_>,
+        call: Call<StartCheckpointRequest, StartCheckpointResponse>,
+    ) {
+        let bytes = self.bytes.clone();
+        self.gate.answer(ctx, call, |caller, request| async move {
+            caller.check(request.hello.as_ref())?;
+            bytes.start_checkpoint(&request.job_id, request.model_artifact);
+            Ok(StartCheckpointResponse::new())
+        });
     }
 
     fn propose(&self, ctx: &RpcContext<'_>, call: Call<ProposeRequest, ProposeResponse>) {

@@ -148,11 +148,15 @@ pub const CATCH_UP_MS: u64 = 5_000;
 /// Jobs with their tensor names and shapes in memory, to check gradients against.
 pub const LAYOUTS_KEPT_MAX: usize = 16;
 
-/// The leader makes a checkpoint when the updates since the last one have this many times its size.
+/// Number of jobs for which a replica makes checkpoints at the same time.
+pub const CHECKPOINT_THREADS: usize = 4;
+/// Number of updates that one pass over a model applies. Each has up to 16 open files.
+pub const UPDATES_PER_PASS_MAX: usize = 8;
+/// A checkpoint is due when the updates since the last one have this many times its size.
 pub const CHECKPOINT_AFTER_SIZES: u64 = 2;
 /// Or after this many updates. A replica that lacks the newest model applies each of them.
 pub const CHECKPOINT_AFTER_UPDATES: u64 = 16;
-/// If checkpoints fail or lag for so many updates, a round waits until its model is stored.
+/// If checkpoints fail or lag for so many updates, a sum waits until its model is stored.
 pub const CHAINED_UPDATES_MAX: u64 = 64;
 /// How long a download waits for an artifact that another thread decodes or derives.
 pub const PREPARATION_WAIT_MS: u64 = 5_000;

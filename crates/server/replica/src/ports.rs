@@ -22,11 +22,13 @@ use std::time::Duration;
 pub use raftgrid_aggregation::slices::SliceClient;
 pub use raftgrid_controllers::KvLeaseTime;
 use raftgrid_fragments::FragmentError;
+pub use raftgrid_os::digest::Algorithm;
 use raftgrid_proto::v1::{
     Ack, Combine, Command, Command_oneof_kind, CommandBatch, CommandProof, CommandReply,
     ExplainTaskResponse, ForwardRequest, ForwardResponse, GradientDescription, HeartbeatRequest,
-    HeartbeatResponse, LeaderResponse, MembersResponse, NextShardsRequest, NextShardsResponse,
-    Optimizer, PollTaskRequest, PollTaskResponse, Receipt, SlicePort, StateResponse, StatsResponse,
+    HeartbeatResponse, LeaderResponse, MembersResponse, ModelChunk, NextShardsRequest,
+    NextShardsResponse, Optimizer, PollTaskRequest, PollTaskResponse, Receipt,
+    RecomputeRoundResponse, SlicePort, StateResponse, StatsResponse,
 };
 use raftgrid_state_machine::watched::Watched;
 use raftgrid_state_machine::{Rows, RowsError};
@@ -242,6 +244,8 @@ pub struct ArtifactMeta {
     pub keep: u32,
     /// A UUIDv7, or "". A retry with the same id gets the first answer.
     pub request_id: String,
+    /// The hash that the bytes must have, if the artifact has a BLAKE3 instead of a SHA-256.
+    pub blake3: Option<[u8; 32]>,
 }
 
 /// Says where a gradient belongs. If `lease_epoch` is 0, the client has no leases: job, round,
@@ -259,7 +263,9 @@ pub struct GradientMeta {
     /// The epoch of the trainer's lease, or 0.
     pub lease_epoch: u64,
     pub description: GradientDescription,
-    /// The SHA-256 of a gradient that the trainer doesn't send.
+    /// The hash that the bytes must have, if the sender has announced it.
+    pub blake3: Option<[u8; 32]>,
+    /// The BLAKE3 of a gradient that the trainer doesn't send.
     pub offered_digest: Option<[u8; 32]>,
     /// The worker that keeps this gradient. `None`: the ledger must have it already.
     pub holder: Option<SlicePort>,
@@ -291,7 +297,7 @@ pub enum Uploaded {
     Ack(Ack),
     Artifact {
         artifact_id: u64,
-        /// SHA-256.
+        /// SHA-256, or BLAKE3 if the sender has announced one.
         digest: [u8; 32],
         /// The version of the artifact's name, or 0.
         version: u64,
@@ -322,8 +328,12 @@ pub trait Upload: Send {
 /// The source of a download.
 pub trait Download: Send {
     fn total_bytes(&self) -> u64;
-    /// SHA-256 of all bytes, except for an update in several parts.
+    /// The hash of all bytes, except for an update in several parts.
     fn digest(&self) -> [u8; 32];
+    /// Says which hash `digest` is.
+    fn algorithm(&self) -> Algorithm {
+        Algorithm::Sha256
+    }
     fn artifact_id(&self) -> u64;
     /// Reads verified bytes from `offset` into `buffer` and returns their number, which is smaller
     /// than the buffer only at the end. Blocks on the disk and on other replicas.
@@ -355,16 +365,9 @@ pub struct ModelQuery {
 
 /// A model, or another part of its version.
 pub struct OpenedModel {
-    pub version: u64,
+    /// The first chunk of its stream, without data, size and hashes of the file.
+    pub head: ModelChunk,
     pub download: Box<dyn Download>,
-    /// For an update: the optimizer that applies it, and the resulting model.
-    pub update: Option<(Optimizer, ModelDigests)>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ModelDigests {
-    pub sha256: Vec<u8>,
-    pub blake3: Vec<u8>,
 }
 
 /// Uploads and downloads of models, gradients and artifacts, and their fragments on this replica.
@@ -391,8 +394,14 @@ pub trait DataPlane: Send + Sync {
     }
 
     /// Computes a committed round again from the gradients that the job kept.
-    fn recompute(&self, job_id: &str, round: u64) -> Result<Recomputed, CallError>;
-    /// Receives a fragment from another replica. `digest` is its SHA-256, if the sender knows it.
+    fn recompute(&self, job_id: &str, round: u64) -> Result<RecomputeRoundResponse, CallError>;
+    /// Begins to derive and store a model of a job, unless it stores another one of that job. It
+    /// doesn't block. Called by `peer-rpc`.
+    fn start_checkpoint(&self, job_id: &str, model_artifact: u64) {
+        let _ = (job_id, model_artifact);
+    }
+
+    /// Receives a fragment from another replica. `digest` is its hash, if the sender knows it.
     /// Called by `peer-rpc`.
     fn fragment_sink(
         &self,
@@ -407,23 +416,6 @@ pub trait DataPlane: Send + Sync {
         artifact_id: u64,
         fragment: u64,
     ) -> Result<Box<dyn Download>, CallError>;
-}
-
-/// The result of computing a round again. The round is reproducible if the digests agree.
-#[derive(Clone, Debug)]
-pub struct Recomputed {
-    /// The replica that computed it.
-    pub node_id: u64,
-    /// The number of gradients. 0: the replicas have only their sum.
-    pub contributions: u32,
-    /// SHA-256 of the computed model.
-    pub model_digest: [u8; 32],
-    /// SHA-256 of the computed optimizer state.
-    pub optimizer_state_digest: [u8; 32],
-    /// SHA-256 of the model in the ledger.
-    pub ledger_model_digest: Vec<u8>,
-    /// SHA-256 of the optimizer state in the ledger.
-    pub ledger_optimizer_state_digest: Vec<u8>,
 }
 
 /// Receives a fragment. Dropping it discards the file.
@@ -496,6 +488,17 @@ pub trait Peers: Send + Sync {
         fragment: u64,
         sink: &mut dyn FnMut(&[u8]) -> Result<(), CallError>,
     ) -> Result<(), CallError>;
+    /// Lets `node` begin a checkpoint. See [`DataPlane::start_checkpoint`].
+    fn start_checkpoint(
+        &self,
+        node: u64,
+        job_id: &str,
+        model_artifact: u64,
+    ) -> Result<(), CallError> {
+        let _ = (job_id, model_artifact);
+        Err(CallError::Unavailable(format!("replica {node} makes no checkpoints")))
+    }
+
     /// Runs the attempt at `nodes` in this order until it has succeeded at `wanted` of them, and
     /// returns the outcome of each attempt that was started.
     ///

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use raftgrid_os::digest::Hasher;
+use raftgrid_os::digest::{Algorithm, Hasher};
 use raftgrid_proto::limits::ARTIFACT_BYTES_MAX;
 
 use crate::direct_writer::DirectWriter;
@@ -20,8 +20,9 @@ pub struct FragmentWriter {
     /// Empty for a file in memory.
     path: PathBuf,
     file: Arc<dyn MediumFile>,
-    /// `None`: the file gets a table digest.
-    hash: Option<Hasher>,
+    /// The file gets the digest that was announced, or else the first. Without any, it gets a table
+    /// digest.
+    hashes: Vec<Hasher>,
     /// Bytes that have been written and hashed without a gap from the start.
     total_bytes: u64,
     /// Bytes written beyond that, which `finish` hashes, and the end of the last of them.
@@ -44,7 +45,7 @@ impl FragmentWriter {
             medium,
             path,
             file,
-            hash: Some(Hasher::sha256()),
+            hashes: vec![Hasher::sha256()],
             total_bytes: 0,
             unhashed_bytes: 0,
             unhashed_end: 0,
@@ -57,10 +58,21 @@ impl FragmentWriter {
         }
     }
 
+    /// Replaces SHA-256. Call it before the first write.
+    pub fn hashed_with(mut self, algorithm: Algorithm) -> Self {
+        self.hashes = vec![Hasher::new(algorithm)];
+        self
+    }
+
     /// Makes `finish` compute the kind of digest that a fragment needs: that of its `known` digest,
     /// or a table digest if the fragment is new. Call it before the first write.
     pub fn for_fragment(mut self, known: Option<&[u8; 32]>) -> Self {
-        self.hash.take_if(|_| known.is_none_or(is_table_digest));
+        self.hashes = if known.is_none_or(is_table_digest) {
+            Vec::new()
+        } else {
+            // A plain copy has the digest of its artifact, and may arrive before that one's row.
+            vec![Hasher::sha256(), Hasher::blake3()]
+        };
         self
     }
 
@@ -113,7 +125,7 @@ impl FragmentWriter {
     }
 
     fn hash_next(&mut self, data: &[u8]) {
-        self.hash.iter_mut().for_each(|hash| hash.update(data));
+        self.hashes.iter_mut().for_each(|hash| hash.update(data));
         self.total_bytes += data.len() as u64;
         let mut rest = data;
         while !rest.is_empty() {
@@ -168,15 +180,16 @@ impl FragmentWriter {
         if self.block_bytes > 0 {
             self.end_block();
         }
-        let found = match &self.hash {
-            Some(hash) => hash.digest(),
-            None => table_digest(self.total_bytes, &self.blocks),
-        };
-        if digest.is_some_and(|announced| announced != found) {
-            return Err(FragmentError::Refused(
-                "its SHA-256 differs from the one announced".to_owned(),
-            ));
+        let mut digests: Vec<[u8; 32]> = self.hashes.iter().map(Hasher::digest).collect();
+        if digests.is_empty() {
+            digests.push(table_digest(self.total_bytes, &self.blocks));
         }
+        let is_announced = |found: &[u8; 32]| digest.is_none_or(|announced| announced == found);
+        let Some(found) = digests.into_iter().find(is_announced) else {
+            return Err(FragmentError::Refused(
+                "its digest differs from the one announced".to_owned(),
+            ));
+        };
         let footer = Footer {
             total_bytes: self.total_bytes,
             digest: found,
@@ -259,6 +272,9 @@ mod tests {
             [fragment(&bytes, Some(&table)), fragment(&bytes, Some(&sha256))],
             [Some(table), Some(sha256)]
         );
+        let blake3 = Hasher::blake3().digest_with(&bytes);
+        assert_eq!(fragment(&bytes, Some(&blake3)), Some(blake3));
+        assert_eq!(finish(store.create().unwrap(), &bytes, Some(&blake3)), None);
         assert_eq!(
             finish(store.create().unwrap(), &bytes, Some(&table)),
             None,

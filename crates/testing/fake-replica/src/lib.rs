@@ -366,7 +366,8 @@ impl DataPlane for Handle {
             .get(&query.job_id)
             .cloned()
             .ok_or_else(|| CallError::NotFound("no model".to_owned()))?;
-        Ok(OpenedModel { version: 4, download: Box::new(Kept(model)), update: None })
+        let head = ModelChunk { version: 4, ..ModelChunk::default() };
+        Ok(OpenedModel { head, download: Box::new(Kept(model)) })
     }
 
     fn open_artifact(&self, artifact: &str) -> Result<Box<dyn Download>, CallError> {
@@ -376,7 +377,7 @@ impl DataPlane for Handle {
         )))
     }
 
-    fn recompute(&self, _: &str, _: u64) -> Result<Recomputed, CallError> {
+    fn recompute(&self, _: &str, _: u64) -> Result<RecomputeRoundResponse, CallError> {
         Err(CallError::NotFound("this replica has no rounds".to_owned()))
     }
 

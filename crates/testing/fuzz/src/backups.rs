@@ -1,7 +1,7 @@
 //! Backups as one file. A backup that passes its check has the files that its manifest names.
 
 use raftgrid_base::hex;
-use raftgrid_recovery::backup::{Kept, MANIFEST, Manifest, STATE, StateFile, artifact};
+use raftgrid_recovery::backup::{FileDigest, Kept, MANIFEST, Manifest, STATE, StateFile, artifact};
 use sha2::{Digest, Sha256};
 
 use crate::choices::Choices;
@@ -17,7 +17,11 @@ fn manifest(choices: &mut Choices<'_>) -> Vec<u8> {
     let sha256 = hex::encode(&Sha256::digest(CONTENT));
     let name = choices.text(&["CURRENT", "CURRENT", "../artifacts/7", "/dev/zero", "."]);
     manifest.state.push(StateFile { name, bytes: size(choices), sha256: sha256.clone() });
-    manifest.artifacts.push(Kept { artifact: 7, bytes: size(choices), sha256 });
+    manifest.artifacts.push(Kept {
+        artifact: 7,
+        bytes: size(choices),
+        digest: FileDigest::Sha256(sha256),
+    });
     let mut bytes = serde_json::to_vec(&manifest).expect("plain data");
     choices.damage(&mut bytes);
     bytes
@@ -48,9 +52,9 @@ pub(crate) fn verify(choices: &mut Choices<'_>) -> bool {
     }
     assert_eq!(bytes, stated_bytes);
     let state =
-        manifest.state.iter().map(|file| (folder.join(STATE).join(&file.name), &file.sha256));
-    for (path, sha256) in
-        state.chain(manifest.artifacts.iter().map(|it| (artifact(folder, it.artifact), &it.sha256)))
+        manifest.state.iter().map(|file| (folder.join(STATE).join(&file.name), &*file.sha256));
+    for (path, sha256) in state
+        .chain(manifest.artifacts.iter().map(|it| (artifact(folder, it.artifact), it.digest.hex())))
     {
         assert!(
             path.canonicalize()
@@ -59,7 +63,7 @@ pub(crate) fn verify(choices: &mut Choices<'_>) -> bool {
         );
         assert_eq!(
             hex::encode(&Sha256::digest(std::fs::read(path).expect("it was checked"))),
-            *sha256
+            sha256
         );
     }
     true

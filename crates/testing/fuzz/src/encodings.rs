@@ -2,12 +2,10 @@
 
 use std::sync::Arc;
 
-use raftgrid_aggregation::slices::{
-    Check, SliceSum, SlicedGradient, Slicing, Summand, UpdateFile, apply_slices,
-};
+use raftgrid_aggregation::slices::{SliceSum, SlicedGradient, Slicing, Summand, UpdateFile};
 use raftgrid_aggregation::{
-    Aggregator, Contribution, Outputs, RoundRule, Source, SourceError, ValidationLimits,
-    apply_update, check_contribution_source, mean_metrics, model_layout,
+    Aggregator, Contribution, Inputs, Outputs, RoundRule, Source, ValidationLimits, apply_update,
+    check_contribution_source, mean_metrics, model_layout,
 };
 use raftgrid_proto::v1::{Combine, Optimizer};
 
@@ -95,30 +93,27 @@ fn in_slices(
     let cut = |file: &[u8]| SlicedGradient::new(slicing.clone(), &file, &limits).ok();
     let gradients: Vec<_> = files.iter().map(|(_, file)| cut(file)).collect::<Option<_>>()?;
     let shards: Vec<u32> = (0..files.len() as u32).collect();
-    let next_slice = &mut |index, check: Check<'_>| {
-        let mut sum =
-            SliceSum::new(&slicing, index, &shards, rule.combine).map_err(SourceError::new)?;
-        for (shard, ((weight, file), gradient)) in (0..).zip(files.iter().zip(&gradients)) {
-            let norm = gradient.manifest().norm;
-            let summand = Summand { shard, weight: *weight, norm, checksum: None };
-            sum.add(summand, &gradient.read(index, &file.as_slice())?).map_err(SourceError::new)?;
-        }
-        let slice = sum.finish(rule.update_bits).map_err(SourceError::new)?;
-        check(&slice).map(|()| slice).map_err(SourceError::new)
-    };
-    let manifests: Vec<_> = gradients.iter().map(|it| it.manifest().clone()).collect();
-    let state = state.as_ref().map(|state| state as &dyn Source);
-    let mut next = Step::default();
+    let manifests = gradients.iter().map(SlicedGradient::manifest);
     let mut update = Vec::new();
+    let mut update_file =
+        UpdateFile::begin(&slicing, manifests, rule.update_bits, &mut update).ok()?;
+    for index in 0..slicing.count() {
+        let mut sum = SliceSum::new(&slicing, index, &shards, rule.combine).ok()?;
+        for (shard, ((weight, file), gradient)) in (0..).zip(files.iter().zip(&gradients)) {
+            // Only gradients that the replicas have stored are clipped, by this norm.
+            let norm =
+                check_contribution_source(slicing.model(), &file.as_slice(), &limits).ok()?;
+            let summand = Summand { shard, weight: *weight, norm, hash: None };
+            sum.add(summand, &gradient.read(index, &file.as_slice()).ok()?).ok()?;
+        }
+        let slice = sum.finish(rule.update_bits).ok()?;
+        update_file.check(index, &slice).ok()?;
+        update_file.write(index, &slice).ok()?;
+    }
+    let inputs = Inputs { model: &model, state: state.as_ref().map(|state| state as &dyn Source) };
+    let mut next = Step::default();
     let outputs = Outputs { model: &mut next.0, state: &mut next.1 };
-    let update_file = UpdateFile { manifests: &manifests, sink: &mut update };
-    apply_slices((&model, state), &rule, &slicing, next_slice, outputs, Some(update_file)).ok()?;
-    let mut again = Step::default();
-    let outputs = Outputs { model: &mut again.0, state: &mut again.1 };
-    assert!(
-        apply_update(&model, state, &update.as_slice(), &rule.optimizer, outputs).is_ok()
-            && again == next
-    );
+    apply_update(inputs, &update.as_slice(), &rule.optimizer, outputs).ok()?;
     Some(next)
 }
 

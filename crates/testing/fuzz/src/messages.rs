@@ -116,7 +116,7 @@ fn write(
     let name = field.get_name();
     match field.get_field_type() {
         TYPE_MESSAGE => out.write_bytes(number, &encode(choices, field.get_type_name(), depth + 1)),
-        TYPE_BYTES if name.contains("digest") || name.contains("sha256") => {
+        TYPE_BYTES if ["digest", "sha256", "blake3"].iter().any(|word| name.contains(word)) => {
             out.write_bytes(number, &[choices.any(); 32])
         }
         TYPE_STRING | TYPE_BYTES => {

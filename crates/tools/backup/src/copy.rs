@@ -11,7 +11,7 @@ use raftgrid_base::hex;
 use raftgrid_client::{BackupTarget, Client, ClientError};
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState, BackupHead};
 use raftgrid_recovery::backup::{
-    ARTIFACTS, BackupError, Kept, MANIFEST, Manifest, STATE, StateFile, artifact,
+    ARTIFACTS, BackupError, FileDigest, Kept, MANIFEST, Manifest, STATE, StateFile, artifact,
 };
 use raftgrid_state_machine::{Rows, RowsError, views};
 use raftgrid_store::{StateRows, is_plain_name};
@@ -168,10 +168,11 @@ fn fetch(client: &Client, folder: &Path, row: &ArtifactRow) -> Result<Option<Kep
     let failed = |error: io::Error| write_failed(&path, &error);
     let mut target = File::create(&part).map_err(failed)?;
     match client.get_artifact(&row.artifact_id.to_string(), &mut target, &mut |_, _| ()) {
-        Ok(head) if head.digest == row.digest && head.total_bytes == row.total_bytes => {}
+        Ok(head)
+            if head.file_digest() == row.file_digest() && head.total_bytes == row.total_bytes => {}
         Ok(_) => {
             let cause = format!(
-                "artifact {} has another size or SHA-256 than the snapshot says",
+                "artifact {} has another size or digest than the snapshot says",
                 row.artifact_id
             );
             return Err(Failure::new(
@@ -186,11 +187,10 @@ fn fetch(client: &Client, folder: &Path, row: &ArtifactRow) -> Result<Option<Kep
         Err(error) => return Err(error.into()),
     }
     raftgrid_os::durable::persist(&target, &part, &path).map_err(failed)?;
-    Ok(Some(Kept {
-        artifact: row.artifact_id,
-        bytes: row.total_bytes,
-        sha256: hex::encode(&row.digest),
-    }))
+    let hex = hex::encode(row.file_digest());
+    let digest =
+        if row.is_hashed_with_blake3() { FileDigest::Blake3(hex) } else { FileDigest::Sha256(hex) };
+    Ok(Some(Kept { artifact: row.artifact_id, bytes: row.total_bytes, digest }))
 }
 
 /// Writes the manifest, after everything else: a backup without it is incomplete.

@@ -194,12 +194,12 @@ impl<'a> BootstrapMembers<'a> {
     }
 }
 
-/// Stores a copy of an artifact and checks its SHA-256.
+/// Stores a copy of an artifact and checks its digest.
 fn put(store: &FragmentStore, folder: &Path, kept: &Kept) -> std::result::Result<(), BoxError> {
     let path = artifact(folder, kept.artifact);
     let unreadable = |error: std::io::Error| format!("{}: {error}", path.display());
     let mut file = File::open(&path).map_err(unreadable)?;
-    let mut writer = store.create()?;
+    let mut writer = store.create()?.hashed_with(kept.digest.algorithm());
     let mut buffer = vec![0; PIECE_BYTES];
     loop {
         match file.read(&mut buffer).map_err(unreadable)? {
@@ -208,7 +208,7 @@ fn put(store: &FragmentStore, folder: &Path, kept: &Kept) -> std::result::Result
         }
     }
     let digest = writer.finish(Some(kept.bytes), None)?;
-    if hex::encode(&digest) != kept.sha256 {
+    if hex::encode(&digest) != kept.digest.hex() {
         return Err(format!("{} changed while it was read", path.display()).into());
     }
     Ok(store.keep(writer, kept.artifact, COPY)?)

@@ -54,10 +54,10 @@ fn problems(rows: &dyn Rows, manifest: &Manifest) -> std::result::Result<Vec<Str
         found.push(format!("its digest differs from {MANIFEST}"));
     }
     let kept: BTreeSet<(u64, String)> =
-        manifest.artifacts.iter().map(|it| (it.artifact, it.sha256.clone())).collect();
+        manifest.artifacts.iter().map(|it| (it.artifact, it.digest.hex().to_owned())).collect();
     for row in committed_artifacts(rows)? {
-        if !kept.contains(&(row.artifact_id, hex::encode(&row.digest))) {
-            found.push(format!("artifact {} is missing or has another SHA-256", row.artifact_id));
+        if !kept.contains(&(row.artifact_id, hex::encode(row.file_digest()))) {
+            found.push(format!("artifact {} is missing or has another digest", row.artifact_id));
         }
     }
     Ok(found)

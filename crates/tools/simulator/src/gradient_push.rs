@@ -8,7 +8,9 @@ pub struct Push {
     pub job: String,
     pub round: u64,
     pub shard: u32,
-    /// SHA-256 of the gradient.
+    /// Of the model that it was computed from.
+    pub model_blake3: [u8; 32],
+    /// BLAKE3 of the gradient.
     pub digest: [u8; 32],
     pub payload: Payload,
     /// An earlier push for this shard was acknowledged.

@@ -86,7 +86,9 @@ pub const MUTANTS: &[Mutant] = &[
     mutant("update_applied_twice", "a replica applies an update twice when it derives a model"),
     mutant("update_deleted_early", "an update is deleted although no checkpoint follows it"),
     mutant("behind_says_never", "a replica that is behind says that a model doesn't exist"),
-    mutant("state_of_before", "a model is committed with the optimizer state of the round before"),
+    mutant("state_is_forgotten", "a replica derives a model without the optimizer's state"),
+    mutant("models_not_compared", "a round is committed although its workers name other models"),
+    mutant("one_witness_is_enough", "a model that only one node has computed isn't checked"),
     mutant(
         "origin_without_cursors",
         "a job that begins at a kept round reads its data from the start",

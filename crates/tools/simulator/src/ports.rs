@@ -139,6 +139,10 @@ pub enum PeerRequest {
         artifact_id: u64,
         fragment: u64,
     },
+    StartCheckpoint {
+        job_id: String,
+        model_artifact: u64,
+    },
     Slice(Box<(SlicePort, SliceCall)>),
 }
 
@@ -152,6 +156,7 @@ pub enum PeerResponse {
     PutFragment([u8; 32]),
     /// The bytes of a fragment.
     GetFragment(Vec<u8>),
+    CheckpointStarted,
     Slice(Box<SliceResponse>),
 }
 
@@ -238,6 +243,16 @@ impl Peers for SimPeers {
             PeerResponse::GetFragment(bytes) => sink(&bytes),
             other => unreachable!("the answer fits the request, but is {other:?}"),
         }
+    }
+
+    fn start_checkpoint(
+        &self,
+        node: u64,
+        job_id: &str,
+        model_artifact: u64,
+    ) -> Result<(), CallError> {
+        let job_id = job_id.to_owned();
+        self.call(node, PeerRequest::StartCheckpoint { job_id, model_artifact }).map(drop)
     }
 
     fn propose(

@@ -88,7 +88,7 @@ fn only_reply(mut replies: Vec<CommandReply>) -> Result<Box<CommandReply>, CallE
 /// Returns the version and the bytes. Blocks.
 fn model(replica: &Replica, query: &ModelQuery) -> Result<(u64, Vec<u8>), CallError> {
     let mut opened = replica.open_model(query)?;
-    Ok((opened.version, download_all(opened.download.as_mut())?))
+    Ok((opened.head.version, download_all(opened.download.as_mut())?))
 }
 
 fn upload_response(uploaded: Result<Uploaded, CallError>) -> Response {

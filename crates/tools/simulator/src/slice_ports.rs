@@ -139,7 +139,7 @@ fn malform(response: &mut SliceResponse, random: u64) {
         match random % 16 {
             0..=2 => manifest.total_bytes = u64::MAX,
             3 => manifest.norm = f64::NAN,
-            4 => manifest.checksums.clear(),
+            4 => manifest.hashes.clear(),
             5 => manifest.tensors.push(Default::default()),
             6 | 7 => response.clear_manifest(),
             _ => {}

@@ -87,16 +87,16 @@ pub struct TrainScenario {
     shapes: Vec<(&'static str, Vec<usize>)>,
 }
 
-/// The SHA-256 digests of all artifacts that a run without faults produces.
+/// The digests of all artifacts that a run without faults produces.
 #[derive(Clone, Debug, Default)]
 pub struct Expected {
-    /// The models, beginning with model 0.
+    /// The SHA-256 of the models, beginning with model 0.
     pub models: Vec<[u8; 32]>,
-    /// The BLAKE3 of the model after each round.
+    /// The BLAKE3 of the model before each round.
     pub blake3s: Vec<[u8; 32]>,
-    /// The optimizer's state after each round.
+    /// The BLAKE3 of the optimizer's state after each round.
     pub states: Vec<[u8; 32]>,
-    /// The gradients by round and shard.
+    /// The BLAKE3 of the gradients, by round and shard.
     pub gradients: Vec<Vec<[u8; 32]>>,
     /// The size of a round: its gradients, the states of its shards, its update, its model, and the
     /// optimizer's state.
@@ -393,7 +393,7 @@ impl TrainScenario {
                 shard_bytes = gradient.len() + size_of_val(own);
                 if present.contains(shard) {
                     sum.add(*shard, self.weight(round, *shard), &gradient)?;
-                    digests.push(sha256(&gradient));
+                    digests.push(blake3(&gradient));
                 }
             }
             let next = sum.finish()?;
@@ -403,8 +403,8 @@ impl TrainScenario {
             expected.round_bytes = round_bytes as u64;
             expected.gradients.push(digests);
             expected.models.push(sha256(&next.model));
-            expected.blake3s.push(blake3(&next.model));
-            expected.states.push(sha256(&next.state));
+            expected.blake3s.push(blake3(&model));
+            expected.states.push(blake3(&next.state));
             model = next.model;
             state = Some(next.state);
         }

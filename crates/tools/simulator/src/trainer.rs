@@ -6,6 +6,7 @@
 //! send wrong gradients. If the workers are the job's aggregators, it offers its gradients, and
 //! takes updates from the slice ports of the others. The trainer of a pinned shard ends by itself.
 
+mod model;
 mod output;
 mod pinned_shard;
 mod shard_state;
@@ -13,22 +14,18 @@ mod shard_state;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use protobuf::Message;
-use raftgrid_aggregation::{
-    Outputs, RoundRule, Source, SourceError, TrainError, apply_update, model_layout,
-};
+use raftgrid_aggregation::model_layout;
 use raftgrid_proto::v1::{
-    Ack, AckOutcome, Combine, FailureReason, GradientDescription, ModelPart, NextShardsRequest,
-    RowSpan, ShardStep, SlicePort, UpdateSlices,
+    Ack, AckOutcome, FailureReason, GradientDescription, ModelPart, NextShardsRequest, RowSpan,
+    ShardStep, SlicePort,
 };
-use raftgrid_replica::ports::{CallError, GradientMeta, InitModelMeta, ModelQuery, Purpose};
+use raftgrid_replica::ports::{CallError, GradientMeta, InitModelMeta, Purpose};
 use raftgrid_worker::executor::{Exit, LeaseId};
-use raftgrid_worker::holder::{CachedSums, Holder};
-use raftgrid_worker::update_slices;
+use raftgrid_worker::holder::Holder;
 
 use crate::calls::{Request, Response};
 use crate::check::Checks;
-use crate::digest::sha256;
+use crate::digest::blake3;
 use crate::gradient_push::Push;
 use crate::rng::{Rng, hash_bytes};
 use crate::slice_ports::{Bytes, PortFault, SlicePorts};
@@ -95,6 +92,8 @@ pub struct Trainer {
     /// With pinned shards: the round and the shard of its newest step.
     last_step: Option<(u64, u32)>,
     model: Option<(u64, Vec<u8>)>,
+    /// Its worker has made a mistake when it computed this version.
+    wrong_version: Option<u64>,
     /// The optimizer's state for `model`.
     state: Option<Vec<u8>>,
     /// `None` if the replicas are the job's aggregators.
@@ -158,6 +157,7 @@ impl Trainer {
             has_job_ended: false,
             last_step: None,
             model: None,
+            wrong_version: None,
             state: None,
             part: ModelPart::PART_MODEL,
             due_ms: now_ms,
@@ -240,93 +240,6 @@ impl Trainer {
         Some(request)
     }
 
-    /// Asks for the next file that it needs to get model `wanted`.
-    fn model_request(&mut self, wanted: u64) -> Request {
-        let (part, version) = match &self.model {
-            Some((version, _))
-                if version + 1 == wanted && (*version == 0 || self.state.is_some()) =>
-            {
-                let is_sliced = self.holder.as_ref().is_some_and(|(it, _)| it.exchanges_slices())
-                    && self.unsliced_version != wanted;
-                self.unsliced_version = wanted;
-                (
-                    if is_sliced { ModelPart::PART_UPDATE_SLICES } else { ModelPart::PART_UPDATE },
-                    wanted,
-                )
-            }
-            Some((version, _)) if version + 1 == wanted => {
-                (ModelPart::PART_OPTIMIZER_STATE, *version)
-            }
-            Some(_) | None => (ModelPart::PART_MODEL, wanted),
-        };
-        self.part = part;
-        Request::Model(Box::new(ModelQuery {
-            job_id: self.scenario.name.clone(),
-            task_id: self.lease.task_id.clone(),
-            node_id: self.node_id.clone(),
-            lease_epoch: self.lease.epoch,
-            version: Some(version),
-            part,
-            group: None,
-            may_train: true,
-        }))
-    }
-
-    fn receive_part(&mut self, version: u64, bytes: &[u8], checks: &mut Checks) {
-        let (model, state) = match self.part {
-            ModelPart::PART_OPTIMIZER_STATE => return self.state = Some(bytes.to_vec()),
-            ModelPart::PART_MODEL => (bytes.to_vec(), None),
-            // After an error, the empty model has the wrong digest.
-            ModelPart::PART_UPDATE => {
-                self.apply(bytes).map(|(model, state)| (model, Some(state))).unwrap_or_default()
-            }
-            ModelPart::PART_UPDATE_SLICES => match self.apply(bytes) {
-                Ok((model, state)) => (model, Some(state)),
-                Err(_) => return,
-            },
-        };
-        if self
-            .steps
-            .front()
-            .is_some_and(|step| step.round == version && step.model_digest != sha256(&model))
-        {
-            let job = &self.scenario.name;
-            let part = self.part;
-            checks.add_violation(format!(
-                "model {version} of {job} was served with wrong bytes, as {part:?}"
-            ));
-            self.fail();
-        }
-        self.model = Some((version, model));
-        self.state = state;
-    }
-
-    /// Returns the next model and state.
-    fn apply(&self, update: &[u8]) -> Result<(Vec<u8>, Vec<u8>), TrainError> {
-        let (round, model) = self.model.clone().unwrap_or_default();
-        let rule = RoundRule::from_proto(&self.scenario.optimizer, &Combine::default(), round)?;
-        let state = self.state.as_deref();
-        let mut next = (Vec::new(), Vec::new());
-        let outputs = Outputs { model: &mut next.0, state: &mut next.1 };
-        let model = &model.as_slice();
-        let state = state.as_ref().map(|it| it as &dyn Source);
-        if let Some((holder, _)) =
-            self.holder.as_ref().filter(|_| self.part == ModelPart::PART_UPDATE_SLICES)
-        {
-            let slices = UpdateSlices::parse_from_bytes(update).map_err(SourceError::new)?;
-            update_slices::apply(
-                (model, state),
-                &rule,
-                &slices,
-                &CachedSums { holder, others: &self.ports },
-                outputs,
-            )?;
-        } else {
-            apply_update(model, state, &update, &rule.optimizer, outputs)?;
-        }
-        Ok(next)
-    }
-
     fn init(&self) -> Request {
         let meta = InitModelMeta {
             job_id: self.scenario.name.clone(),
@@ -357,8 +270,10 @@ impl Trainer {
                 needs_main: self.scenario.needs_main(push.round),
                 shard_state_artifact: push.state_artifact.clone(),
                 replayed_rounds: push.replayed_rounds,
+                model_blake3: push.model_blake3.to_vec(),
                 ..GradientDescription::default()
             },
+            blake3: (!push.is_offer).then_some(push.digest),
             offered_digest: push.is_offer.then_some(push.digest),
             holder: self.holder.as_ref().filter(|_| push.is_offer).map(|(_, port)| port.clone()),
         };
@@ -393,12 +308,12 @@ impl Trainer {
     }
 
     fn prepare(&mut self, round: u64, shard: u32, payload: Payload, is_repeat: bool) {
-        let Some((_, model)) = &self.model else { return };
+        let Some(model) = &self.model_of_process() else { return };
         let state = self.shard_state.value;
         let bytes = self.scenario.gradient(model, (round, shard), state, self.attempt, payload);
         let job = self.scenario.name.clone();
         let weight = self.scenario.weight(round, shard);
-        let digest = sha256(&bytes);
+        let digest = blake3(&bytes);
         let layout = model_layout(&model.as_slice()).expect("a verified model has a layout");
         let holder = self.holder.as_ref().filter(|(holder, _)| holder.should_offer(round));
         let is_offer = holder.is_some_and(|(it, _)| {
@@ -409,6 +324,7 @@ impl Trainer {
             round,
             shard,
             digest,
+            model_blake3: blake3(model),
             payload,
             is_repeat,
             is_offer,

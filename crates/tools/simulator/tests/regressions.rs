@@ -199,7 +199,7 @@ const CASES: &[TestCase] = &[
     },
     TestCase {
         holds: "a model comes with the state of its own round",
-        mutant: "state_of_before",
+        mutant: "state_is_forgotten",
         nodes: 3,
         add_faults: training,
     },

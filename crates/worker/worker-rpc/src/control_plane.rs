@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use grpcio::Environment;
 use raftgrid_client::{Client, ClientConfig, ClientError, Upload};
+use raftgrid_os::digest::Algorithm;
 use raftgrid_proto::checkpoints::CHUNK_KIND;
 use raftgrid_proto::shard_states::SHARD_STATE_KIND;
 use raftgrid_proto::v1::*;
@@ -376,7 +377,8 @@ impl ControlPlane for GrpcControlPlane {
             self.states.switch_to(&endpoints[shard as usize % endpoints.len()]);
         });
         let kind = SHARD_STATE_KIND.to_owned();
-        let upload = Upload { kind, job_id: job_id.to_owned(), ..Upload::default() };
+        let job_id = job_id.to_owned();
+        let upload = Upload { kind, job_id, algorithm: Algorithm::Blake3, ..Upload::default() };
         let mut progress = |sent, total| {
             if sent < total {
                 between_chunks();

@@ -3,7 +3,6 @@
 //! The token of a call identifies its task. Handlers that may block run on their own threads.
 
 use raftgrid_proto::limits::RESULT_BYTES_MAX;
-use std::io::Seek;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -13,7 +12,6 @@ use grpcio::{
     ClientStreamingSink, DuplexSink, Environment, MetadataBuilder, RequestStream, RpcContext,
     RpcStatus, RpcStatusCode, Server, WriteFlags,
 };
-use parking_lot::Mutex;
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::chunk::chunk_buffer;
@@ -21,7 +19,7 @@ use raftgrid_rpc::methods::*;
 use raftgrid_rpc::request::{answer_single, read_single};
 use raftgrid_rpc::serve::{Handlers, ListenError, listen};
 use raftgrid_rpc::status::{invalid, status};
-use raftgrid_worker::files::model_cache::{CachedModel, ModelId, Models};
+use raftgrid_worker::files::model_cache::{self, CachedModel, Models};
 use raftgrid_worker::{ControlPlane, LeaseId, TaskContext, TaskTable, control_plane_of};
 use slog::{Logger, warn};
 
@@ -33,7 +31,7 @@ use crate::slice_port::SliceServer;
 use crate::slices::TOKEN_KEY;
 use crate::spool::Spools;
 use crate::state_service::StateService;
-use crate::upload::{Body, Received, SharedBody, UploadChunk, receive_file, receive_stream};
+use crate::upload::{Body, Received, UploadChunk, receive_file, receive_stream};
 
 /// The metadata key for sealed files, which replace the bytes of a stream (see
 /// `raftgrid_worker::files::sealed`). In a request for a model, it says that the process can open
@@ -191,16 +189,8 @@ impl TaskApi {
         control_plane_of(&self.parts.control_plane, &task.lease())
     }
 
-    fn keep_first_model(
-        &self,
-        task: &TaskContext,
-        (total_bytes, digest): (u64, &[u8]),
-        body: &mut Body,
-    ) {
-        if let Err(error) = body
-            .rewind()
-            .and_then(|()| self.parts.models.keep_first(task, total_bytes, digest, body))
-        {
+    fn keep_first_model(&self, task: &TaskContext, sha256: &[u8], body: &Body) {
+        if let Err(error) = self.parts.models.keep_first(task, sha256, body) {
             warn!(
                 self.parts.logger,
                 "first model not cached; it will be downloaded";
@@ -284,10 +274,13 @@ impl TaskApi {
                 let parts = &api.parts;
                 let control_plane = api.control_plane(&caller.task);
                 retry_until_fenced(&caller, &parts.table, || {
-                    let id = ModelId::resolve(&caller.task, version, control_plane.as_ref())?;
+                    let id = model_cache::resolve(&caller.task, version, control_plane.as_ref())?;
                     parts.models.get(&caller.task, &id, control_plane.as_ref())
                 })
-                .inspect(|_| api.states.note_model(&caller.task))
+                .inspect(|model| {
+                    caller.task.note_served_model(model.version, model.blake3);
+                    api.states.note_model(&caller.task);
+                })
                 .map(|model| (model, request.get_offset()))
             });
             // This fails only if the caller has ended the call.
@@ -334,14 +327,14 @@ impl TaskApi {
         caller: &Caller,
         received: Received<InitModelChunk>,
     ) -> Result<Ack, RpcStatus> {
-        let Received { head, mut body } = received;
+        let Received { head, body } = received;
         let control_plane = self.control_plane(&caller.task);
         let ack = retry_until_fenced(caller, &self.parts.table, || {
-            control_plane.init_model(&head, &mut body)
+            control_plane.init_model(&head, &mut body.reader())
         })?;
         // A success with a reason means that the model was not compared with the job's.
         if ack.success && ack.reason.is_empty() {
-            self.keep_first_model(&caller.task, head.announced(), &mut body);
+            self.keep_first_model(&caller.task, &head.digest, &body);
         }
         Ok(ack)
     }
@@ -353,17 +346,18 @@ impl TaskApi {
     ) -> Result<Ack, RpcStatus> {
         let Received { mut head, body } = received;
         let control_plane = self.control_plane(&caller.task);
-        let file = Arc::new(SharedBody { body: Mutex::new(body), total_bytes: head.total_bytes });
+        let file = Arc::new(body);
         let send = |head: &GradientChunk| {
             retry_until_fenced(caller, &self.parts.table, || {
-                control_plane.send_gradients(head, &mut *file.body.lock())
+                control_plane.send_gradients(head, &mut file.reader())
             })
         };
         if !head.offered_digest.is_empty() {
             // The process adds the state of its shard to an earlier gradient, or has replayed one.
-            head.clear_digest();
+            head.clear_blake3();
             return send(&head);
         }
+        head.model_blake3 = caller.task.served_model(head.round).map(Vec::from).unwrap_or_default();
         self.states.note_gradient(&caller.task, &mut head);
         let mut ack = match self.offer(caller, &head, &file)? {
             Some(ack) => ack,
@@ -378,7 +372,7 @@ impl TaskApi {
             )
         })?;
         reach(Point::GradientNoted);
-        ack.digest = head.take_digest();
+        ack.digest = head.take_blake3();
         Ok(ack)
     }
 
@@ -388,7 +382,7 @@ impl TaskApi {
         &self,
         caller: &Caller,
         head: &GradientChunk,
-        file: &Arc<SharedBody>,
+        file: &Arc<Body>,
     ) -> Result<Option<Ack>, RpcStatus> {
         let task = &caller.task;
         let parts = &self.parts;
@@ -399,12 +393,12 @@ impl TaskApi {
         else {
             return Ok(None);
         };
-        let layout = ModelId::resolve(task, Some(head.round), control_plane.as_ref())
+        let layout = model_cache::resolve(task, Some(head.round), control_plane.as_ref())
             .and_then(|id| parts.models.get(task, &id, control_plane.as_ref()))
             .ok()
             .and_then(|it| it.layout());
         if layout.is_none_or(|layout| {
-            holder.hold(head.round, &head.digest, layout, file.clone()).is_err()
+            holder.hold(head.round, &head.blake3, layout, file.clone()).is_err()
         }) {
             return Ok(None);
         }
@@ -413,7 +407,7 @@ impl TaskApi {
             Ok(port) => {
                 let mut offer =
                     GradientChunk { holder: Some(port).into(), total_bytes: 0, ..head.clone() };
-                offer.offered_digest = offer.take_digest();
+                offer.offered_digest = offer.take_blake3();
                 let send = || control_plane.send_gradients(&offer, &mut std::io::empty());
                 let ack = retry_until_fenced(caller, &parts.table, send)?;
                 if ack.failure != FailureReason::REASON_UPLOAD_INCOMPLETE {
@@ -441,7 +435,7 @@ fn note_steps(task: &TaskContext, response: &NextShardsResponse) {
     for step in
         steps.flat_map(|step| step.get_donor().replay.iter().chain(&step.replay).chain([step]))
     {
-        task.remember_model(step.get_round(), step.get_model_digest());
+        task.note_step(step);
     }
     if let Some(holder) = &task.holder {
         holder.note_steps(response);
@@ -516,7 +510,8 @@ fn model_head(model: &CachedModel) -> ModelChunk {
     let mut chunk = ModelChunk::new();
     chunk.set_version(model.version);
     chunk.set_total_bytes(model.total_bytes());
-    chunk.set_digest(model.digest.clone());
+    chunk.set_model_id(model.id.clone());
+    chunk.set_model_blake3(model.blake3.to_vec());
     chunk
 }
 

@@ -156,7 +156,7 @@ mod tests {
 
     use super::*;
     use crate::spool::Spools;
-    use crate::upload::{Body, SharedBody};
+    use crate::upload::Body;
 
     #[test]
     fn only_a_caller_with_the_certificate_and_the_token_of_a_running_attempt_gets_slices() {
@@ -177,8 +177,7 @@ mod tests {
         let bytes = layout.write_concatenated(&[0, 0, 128, 63]).unwrap();
         let mut spool = Spools::new(folder.path().to_owned()).unwrap().begin(bytes.len() as u64);
         std::io::Write::write_all(&mut spool, &bytes).unwrap();
-        let file =
-            SharedBody { body: Mutex::new(Body::Spool(spool)), total_bytes: bytes.len() as u64 };
+        let file = Body::from_spool(spool, bytes.len() as u64);
         holder.hold(0, b"digest", layout, Arc::new(file)).expect("it is valid");
 
         let client = Arc::new(GrpcSliceClient::default());

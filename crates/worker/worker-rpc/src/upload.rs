@@ -4,8 +4,8 @@
 use raftgrid_os::digest::Hasher;
 use raftgrid_proto::limits::MODEL_BYTES_MAX;
 use std::fs::File;
-use std::io::{Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::MetadataExt;
+use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::{FileExt, MetadataExt};
 
 use futures::TryStreamExt;
 use futures::executor::block_on;
@@ -15,10 +15,11 @@ use protobuf::Message;
 use raftgrid_aggregation::{Source, SourceError};
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::v1::{FailureReason, GradientChunk, InitModelChunk};
-use raftgrid_rpc::chunk::{ChunkError, Verifier};
+use raftgrid_rpc::chunk::{ChunkError, Sequence};
 use raftgrid_rpc::status::{failure, invalid, status};
 use raftgrid_worker::TaskContext;
 use raftgrid_worker::files::sealed;
+use raftgrid_worker::parallel::blake3_of;
 
 use crate::limits::FILE_PIECE_BYTES;
 use crate::spool::{Spool, Spools};
@@ -29,17 +30,19 @@ pub(crate) trait UploadChunk: Message {
     const RECEIVED: Option<Point>;
     /// Takes (offset, crc32c, data) out of the chunk.
     fn take_parts(&mut self) -> (u64, u32, Vec<u8>);
-    /// Returns the announced size and SHA-256, or 0 and "".
-    fn announced(&self) -> (u64, &[u8]);
-    /// Sets the task, size and digest. The task is that of the caller's token, not what the process
+    /// Returns the announced size, or 0.
+    fn announced_bytes(&self) -> u64;
+    /// Sets the task and the size. The task is that of the caller's token, not what the process
     /// says.
-    fn describe(&mut self, task: &TaskContext, total_bytes: u64, digest: [u8; 32]);
+    fn describe(&mut self, task: &TaskContext, total_bytes: u64);
+    /// Sets the digest that the cluster needs. Fails if the process has announced another one.
+    fn set_digest_of(&mut self, body: &Body) -> Result<(), RpcStatus>;
     /// Returns the job and task that the process has set.
     fn claimed_task(&self) -> (&str, &str);
 }
 
 macro_rules! upload_chunk {
-    ($type:ty, $received:expr, $own:expr) => {
+    ($type:ty, $received:expr, $own:expr, $set_digest:expr) => {
         impl UploadChunk for $type {
             const RECEIVED: Option<Point> = $received;
             fn take_parts(&mut self) -> (u64, u32, Vec<u8>) {
@@ -49,16 +52,18 @@ macro_rules! upload_chunk {
                     self.take_data(),
                 )
             }
-            fn announced(&self) -> (u64, &[u8]) {
-                (self.get_total_bytes(), self.get_digest())
+            fn announced_bytes(&self) -> u64 {
+                self.get_total_bytes()
             }
-            fn describe(&mut self, task: &TaskContext, total_bytes: u64, digest: [u8; 32]) {
+            fn describe(&mut self, task: &TaskContext, total_bytes: u64) {
                 self.set_job_id(task.job_id.clone());
                 self.set_task_id(task.task_id.clone());
                 self.set_lease_epoch(task.epoch);
                 self.set_total_bytes(total_bytes);
-                self.set_digest(digest.to_vec());
                 ($own)(self, task);
+            }
+            fn set_digest_of(&mut self, body: &Body) -> Result<(), RpcStatus> {
+                ($set_digest)(self, body)
             }
             fn claimed_task(&self) -> (&str, &str) {
                 (self.get_job_id(), self.get_task_id())
@@ -67,16 +72,44 @@ macro_rules! upload_chunk {
     };
 }
 
-upload_chunk!(
-    GradientChunk,
-    Some(Point::GradientReceived),
-    |chunk: &mut GradientChunk, task: &TaskContext| {
-        chunk.set_worker_id(task.node_id.clone());
-        chunk.clear_holder();
-        chunk.clear_state_holder();
+upload_chunk!(GradientChunk, Some(Point::GradientReceived), describe_gradient, hash_gradient);
+upload_chunk!(InitModelChunk, None, describe_model, hash_model);
+
+fn describe_gradient(head: &mut GradientChunk, task: &TaskContext) {
+    head.set_worker_id(task.node_id.clone());
+    head.clear_holder();
+    head.clear_state_holder();
+    head.clear_model_blake3();
+}
+
+fn describe_model(head: &mut InitModelChunk, _: &TaskContext) {
+    head.clear_offered_digest();
+}
+
+/// A gradient gets a SHA-256 only to compare it with an announced one.
+fn hash_gradient(head: &mut GradientChunk, body: &Body) -> Result<(), RpcStatus> {
+    if !head.digest.is_empty() {
+        compare(&head.take_digest(), body.sha256())?;
     }
-);
-upload_chunk!(InitModelChunk, None, |chunk: &mut InitModelChunk, _| chunk.clear_offered_digest());
+    head.blake3 = compare(&head.blake3, blake3_of(body).map_err(io::Error::other))?;
+    Ok(())
+}
+
+fn hash_model(head: &mut InitModelChunk, body: &Body) -> Result<(), RpcStatus> {
+    head.digest = compare(&head.digest, body.sha256())?;
+    Ok(())
+}
+
+/// Returns the digest that was found, unless another one was announced.
+fn compare(announced: &[u8], found: io::Result<[u8; 32]>) -> Result<Vec<u8>, RpcStatus> {
+    let found = found.map_err(|error| {
+        status(RpcStatusCode::UNAVAILABLE, format!("failed to read the upload: {error}"))
+    })?;
+    if !announced.is_empty() && announced != found {
+        return Err(chunk_status(&ChunkError::Digest));
+    }
+    Ok(found.to_vec())
+}
 
 /// An upload: its first chunk without data, and its content.
 pub(crate) struct Received<Chunk> {
@@ -84,48 +117,92 @@ pub(crate) struct Received<Chunk> {
     pub(crate) body: Body,
 }
 
-/// The content of an upload.
-pub(crate) enum Body {
-    /// The process sent the content in a stream.
-    Spool(Spool),
-    /// The process has the content in a sealed file.
+impl<Chunk: UploadChunk> Received<Chunk> {
+    /// Verifies the content, and completes its description. Blocks.
+    fn new(mut head: Chunk, body: Body, task: &TaskContext) -> Result<Self, RpcStatus> {
+        head.set_digest_of(&body)?;
+        head.describe(task, body.total_bytes);
+        if let Some(point) = Chunk::RECEIVED {
+            reach(point);
+        }
+        Ok(Self { head, body })
+    }
+}
+
+/// The content of an upload. Several threads can read it.
+pub(crate) struct Body {
+    content: Content,
+    total_bytes: u64,
+}
+
+enum Content {
+    /// The process sent it in a stream.
+    Spool(Mutex<Spool>),
+    /// The process has it in a sealed file.
     File(File),
 }
 
-impl Read for Body {
-    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        match self {
-            Self::Spool(spool) => spool.read(buffer),
-            Self::File(file) => file.read(buffer),
+impl Body {
+    pub(crate) fn from_spool(spool: Spool, total_bytes: u64) -> Self {
+        Self { content: Content::Spool(Mutex::new(spool)), total_bytes }
+    }
+
+    pub(crate) fn reader(&self) -> impl Read + Seek {
+        BodyReader { body: self, offset: 0 }
+    }
+
+    fn read_exact_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        match &self.content {
+            Content::File(file) => file.read_exact_at(buffer, offset),
+            Content::Spool(spool) => {
+                let mut spool = spool.lock();
+                spool.seek(SeekFrom::Start(offset))?;
+                spool.read_exact(buffer)
+            }
         }
+    }
+
+    fn sha256(&self) -> io::Result<[u8; 32]> {
+        let mut hash = Hasher::sha256();
+        io::copy(&mut BufReader::with_capacity(FILE_PIECE_BYTES, self.reader()), &mut hash)?;
+        Ok(hash.digest())
     }
 }
 
-impl Seek for Body {
-    fn seek(&mut self, position: SeekFrom) -> std::io::Result<u64> {
-        match self {
-            Self::Spool(spool) => spool.seek(position),
-            Self::File(file) => file.seek(position),
-        }
-    }
-}
-
-/// The content of a gradient that the slice port serves.
-pub(crate) struct SharedBody {
-    pub(crate) body: Mutex<Body>,
-    pub(crate) total_bytes: u64,
-}
-
-impl Source for SharedBody {
+impl Source for Body {
     fn total_bytes(&self) -> u64 {
         self.total_bytes
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<(), SourceError> {
-        let mut body = self.body.lock();
-        body.seek(SeekFrom::Start(offset))
-            .and_then(|_| body.read_exact(buffer))
-            .map_err(SourceError::new)
+        self.read_exact_at(offset, buffer).map_err(SourceError::new)
+    }
+}
+
+struct BodyReader<'a> {
+    body: &'a Body,
+    offset: u64,
+}
+
+impl Read for BodyReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let left = self.body.total_bytes.saturating_sub(self.offset);
+        let length = left.min(buffer.len() as u64);
+        self.body.read_exact_at(self.offset, &mut buffer[..length as usize])?;
+        self.offset += length;
+        Ok(length as usize)
+    }
+}
+
+impl Seek for BodyReader<'_> {
+    fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
+        let offset = match position {
+            SeekFrom::Start(offset) => Some(offset),
+            SeekFrom::End(distance) => self.body.total_bytes.checked_add_signed(distance),
+            SeekFrom::Current(distance) => self.offset.checked_add_signed(distance),
+        };
+        self.offset = offset.ok_or(io::ErrorKind::InvalidInput)?;
+        Ok(self.offset)
     }
 }
 
@@ -149,7 +226,7 @@ fn receive_head<Chunk: UploadChunk>(
         );
         return Err(invalid("task_id", why));
     }
-    if head.announced().0 > MODEL_BYTES_MAX {
+    if head.announced_bytes() > MODEL_BYTES_MAX {
         return Err(chunk_status(&ChunkError::TooLong(MODEL_BYTES_MAX)));
     }
     Ok(head)
@@ -170,7 +247,7 @@ pub(crate) fn receive_file<Chunk: UploadChunk>(
         let message = format!("failed to open the caller's file: {error}");
         failure(RpcStatusCode::UNIMPLEMENTED, FailureReason::REASON_FILE_NOT_READABLE, message)
     };
-    let mut file = sealed::open(location).map_err(unreadable)?;
+    let file = sealed::open(location).map_err(unreadable)?;
     let found = file.metadata().map_err(unreadable)?;
     // The location could name a model that the worker keeps for another group.
     if task.uid.is_some_and(|uid| uid != found.uid()) {
@@ -180,34 +257,16 @@ pub(crate) fn receive_file<Chunk: UploadChunk>(
     if total_bytes > MODEL_BYTES_MAX {
         return Err(chunk_status(&ChunkError::TooLong(MODEL_BYTES_MAX)));
     }
-    if head.announced().0 != total_bytes {
+    if head.announced_bytes() != total_bytes {
         return Err(chunk_status(&ChunkError::Short {
             got: total_bytes,
-            expected: head.announced().0,
+            expected: head.announced_bytes(),
         }));
     }
     if !head.take_parts().2.is_empty() || block_on(stream.try_next()).map_err(broken)?.is_some() {
         return Err(invalid("data", "must be empty if the bytes are in a file"));
     }
-    let mut hash = Hasher::sha256();
-    let mut buffer = vec![0; FILE_PIECE_BYTES];
-    loop {
-        let got = file.read(&mut buffer).map_err(unreadable)?;
-        if got == 0 {
-            break;
-        }
-        hash.update(&buffer[..got]);
-    }
-    let found = hash.digest();
-    let announced = head.announced().1;
-    if !announced.is_empty() && announced != found {
-        return Err(chunk_status(&ChunkError::Digest));
-    }
-    head.describe(task, total_bytes, found);
-    if let Some(point) = Chunk::RECEIVED {
-        reach(point);
-    }
-    Ok(Received { head, body: Body::File(file) })
+    Received::new(head, Body { content: Content::File(file), total_bytes }, task)
 }
 
 /// Receives an upload in a stream. Blocks.
@@ -217,14 +276,13 @@ pub(crate) fn receive_stream<Chunk: UploadChunk>(
     spools: &Spools,
 ) -> Result<Received<Chunk>, RpcStatus> {
     let mut head = receive_head(stream, task)?;
-    let total_bytes = head.announced().0;
-    let digest = head.announced().1.to_vec();
-    let mut verifier = Verifier::new(if total_bytes == 0 { MODEL_BYTES_MAX } else { total_bytes });
+    let total_bytes = head.announced_bytes();
+    let mut sequence = Sequence::new(if total_bytes == 0 { MODEL_BYTES_MAX } else { total_bytes });
     let mut body = spools.begin(total_bytes);
     let mut parts = head.take_parts();
     loop {
         let (offset, crc32c, data) = parts;
-        verifier.chunk(offset, &data, Some(crc32c)).map_err(|error| chunk_status(&error))?;
+        sequence.chunk(offset, &data, Some(crc32c)).map_err(|error| chunk_status(&error))?;
         body.write_all(&data).map_err(|error| {
             status(
                 RpcStatusCode::RESOURCE_EXHAUSTED,
@@ -236,16 +294,10 @@ pub(crate) fn receive_stream<Chunk: UploadChunk>(
             None => break,
         }
     }
-    let received = verifier.received();
-    let announced = (!digest.is_empty()).then_some(digest.as_slice());
-    let found = verifier
-        .finish((total_bytes > 0).then_some(total_bytes), announced)
-        .map_err(|error| chunk_status(&error))?;
-    head.describe(task, received, found);
-    if let Some(point) = Chunk::RECEIVED {
-        reach(point);
-    }
-    Ok(Received { head, body: Body::Spool(body) })
+    let received = sequence.received();
+    let announced = (total_bytes > 0).then_some(total_bytes);
+    sequence.finish(announced).map_err(|error| chunk_status(&error))?;
+    Received::new(head, Body::from_spool(body, received), task)
 }
 
 /// Returns ABORTED if the bytes may be sent again, and another code if the sender made a mistake.

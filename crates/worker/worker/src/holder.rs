@@ -17,6 +17,8 @@ use raftgrid_proto::v1::{
     GetSliceRequest, NextShardsResponse, Slice, SlicePort, SliceResponse, SumSliceRequest,
 };
 
+use crate::parallel::{threads_for, try_map};
+
 /// The file of a gradient.
 pub type GradientFile = Arc<dyn Source + Send + Sync>;
 
@@ -68,7 +70,7 @@ pub struct Holder {
     /// The token of its `SlicePort`.
     pub token: String,
     shards: usize,
-    /// By SHA-256 and round.
+    /// By BLAKE3 and round.
     gradients: Mutex<BTreeMap<(Vec<u8>, u64), Held>>,
     sums: Mutex<Sums>,
     offers: Mutex<Offers>,
@@ -124,7 +126,11 @@ impl Holder {
     ) -> Result<(), ValidationError> {
         let limits =
             ValidationLimits { norm_max: Some(NORM_LIMIT_DEFAULT), ..ValidationLimits::default() };
-        let gradient = SlicedGradient::new(Arc::new(Slicing::new(model)), file.as_ref(), &limits)?;
+        let gradient = SlicedGradient::open(Arc::new(Slicing::new(model)), file.as_ref(), &limits)?;
+        let indices = Vec::from_iter(0..gradient.slicing().count());
+        let summarize = |index: &usize| gradient.summarize(*index, file.as_ref());
+        let summaries = try_map(&indices, threads_for(file.total_bytes()), summarize)?;
+        let gradient = gradient.with_summaries(&summaries, &limits)?;
         if raftgrid_base::mutant::on("slice_survives_withdrawal")
             && self.gradients.lock().keys().all(|it| it.1 != round)
         {
@@ -168,7 +174,7 @@ impl Holder {
                 ..SliceResponse::default()
             });
         }
-        if request.index as usize >= gradient.manifest().checksums.len() {
+        if request.index as usize >= gradient.slicing().count() {
             return Err(unavailable(format!("the gradient has no slice {}", request.index)));
         }
         reach(Point::SliceRequested);
@@ -264,7 +270,7 @@ impl Holder {
 
 #[cfg(test)]
 mod tests {
-    use raftgrid_aggregation::slices::checksum;
+    use raftgrid_aggregation::slices::hash_of;
     use raftgrid_aggregation::{Dtype, SourceError, TensorSpec};
     use raftgrid_proto::v1::SliceInput;
 
@@ -309,7 +315,7 @@ mod tests {
             let mut slice = own.clone();
             slice.pieces[0].values = slice.pieces[0].values.repeat(elements as usize);
             let first = SliceInput {
-                checksum: checksum(&slice),
+                hash: hash_of(&slice).to_vec(),
                 slice: Some(slice).into(),
                 ..SliceInput::new()
             };

@@ -42,7 +42,7 @@ pub mod machine;
 pub mod matmul;
 mod meter;
 mod monitor;
-mod parallel;
+pub mod parallel;
 pub mod process;
 mod random;
 pub mod runtime;

@@ -164,3 +164,5 @@ pub const STATE_POLL_MS: u64 = 250;
 /// How long the worker holds states that aren't stored after their attempt has ended, in
 /// milliseconds. The next trainer must start within this time.
 pub const STATE_LINGER_MS: u64 = 10 * 60 * 1_000;
+/// A pass over a model or gradient gets one thread for so many bytes, up to one for each core.
+pub const BYTES_PER_THREAD_MIN: u64 = 2 << 20;

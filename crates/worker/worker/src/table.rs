@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use raftgrid_proto::limits::REPLAYED_ROUNDS_MAX;
-use raftgrid_proto::v1::{Optimizer, SlicePort};
+use raftgrid_proto::v1::{Optimizer, ShardStep, SlicePort};
 use sha2::{Digest, Sha256};
 
 use crate::executor::LeaseId;
@@ -58,7 +58,10 @@ pub struct TaskContext {
     fenced: AtomicBool,
     stop: Mutex<Option<String>>,
     result: Mutex<Option<String>>,
-    model_digests: Mutex<BTreeMap<u64, Vec<u8>>>,
+    /// By version: what its steps have announced of their models.
+    announced_models: Mutex<BTreeMap<u64, ModelId>>,
+    /// By version: the BLAKE3 of the models that its process has got.
+    served_models: Mutex<BTreeMap<u64, [u8; 32]>>,
     /// The workers that hold the states of its newest steps, by the epochs of these states.
     pub state_holders: Mutex<BTreeMap<u64, SlicePort>>,
 }
@@ -113,20 +116,48 @@ impl TaskContext {
         *self.result.lock() = Some(json);
     }
 
-    /// Returns the SHA-256 of a model version, if an assignment announced it.
-    pub fn model_digest(&self, version: u64) -> Option<Vec<u8>> {
-        self.model_digests.lock().get(&version).cloned()
+    /// Returns what a step has announced of a model version.
+    pub fn announced_model(&self, version: u64) -> Option<ModelId> {
+        self.announced_models.lock().get(&version).cloned()
     }
 
-    /// Remembers the digest that an assignment announced for a model version. Only the newest
-    /// versions are kept, which are enough for a replay.
-    pub fn remember_model(&self, version: u64, digest: &[u8]) {
-        let mut digests = self.model_digests.lock();
-        digests.insert(version, digest.to_vec());
-        while digests.len() > 2 + REPLAYED_ROUNDS_MAX as usize {
-            digests.pop_first();
-        }
+    /// Remembers what a step says about its model.
+    pub fn note_step(&self, step: &ShardStep) {
+        let id = ModelId {
+            version: step.round,
+            id: step.model_id.clone(),
+            blake3: step.model_blake3.clone(),
+        };
+        insert_model(&mut self.announced_models.lock(), step.round, id);
     }
+
+    /// Returns the BLAKE3 of the model that the process has got as this version, if any.
+    pub fn served_model(&self, version: u64) -> Option<[u8; 32]> {
+        self.served_models.lock().get(&version).copied()
+    }
+
+    pub fn note_served_model(&self, version: u64, blake3: [u8; 32]) {
+        insert_model(&mut self.served_models.lock(), version, blake3);
+    }
+}
+
+/// Only the newest versions stay, which are enough for a replay.
+fn insert_model<T>(by_version: &mut BTreeMap<u64, T>, version: u64, model: T) {
+    by_version.insert(version, model);
+    while by_version.len() > 2 + REPLAYED_ROUNDS_MAX as usize {
+        by_version.pop_first();
+    }
+}
+
+/// Identifies a model of a job. The version alone doesn't, because a restored cluster can compute
+/// it again with other bytes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ModelId {
+    pub version: u64,
+    /// See `ShardStep::model_id`.
+    pub id: Vec<u8>,
+    /// It is empty until a replica has confirmed the model, or its round is committed.
+    pub blake3: Vec<u8>,
 }
 
 /// Called when a lease turns out to be lost.

@@ -5,13 +5,13 @@ Chunks are small, because the link may be slow and a replica waits only so long 
 
 from __future__ import annotations
 
-import hashlib
 import io
-from typing import IO, Any, Dict, Iterator, List, Optional, Tuple, Union
+from typing import IO, Any, Dict, Iterator, List, Optional, Union
 
 import google_crc32c
 import grpc
 
+from .._common.digests import UNKNOWN, Digests, Verifier
 from .._common.limits import CORRUPT_ATTEMPTS_MAX, STREAM_BYTES_PER_S_MIN, STREAM_TIMEOUT_S
 from .._common.progress import Progress
 from .._common.services import Service
@@ -118,23 +118,23 @@ def delete(client: Client, artifact: str) -> None:
             raise _failed("delete", artifact, error) from error
 
 
-def get(client: Client, artifact: str, digest: bytes = b"") -> Optional[bytes]:
+def get(client: Client, artifact: str, expected: Digests = UNKNOWN) -> Optional[bytes]:
     """Returns the bytes of an artifact, or None if it doesn't exist.
 
     artifact: an id, a name, or `JOB/model@latest`.
-    digest: the expected SHA-256, or empty.
+    expected: the hashes that the caller knows. Those that the replica announces are checked, too.
 
     Raises TransferError, Unavailable, and RaftgridError if a replica refuses the call.
     """
     target = io.BytesIO()
-    return target.getvalue() if get_into(client, artifact, target, digest) else None
+    return target.getvalue() if get_into(client, artifact, target, expected) else None
 
 
-def get_into(client: Client, artifact: str, target: IO[bytes], digest: bytes = b"") -> bool:
+def get_into(client: Client, artifact: str, target: IO[bytes], expected: Digests = UNKNOWN) -> bool:
     """Like `get`, but replaces the content of a file. Returns False if the artifact doesn't
     exist."""
     corrupt = 0
-    download = _Download(artifact, digest, target)
+    download = _Download(artifact, expected, target)
     while True:
         left_bytes = download.left_bytes()
         try:
@@ -152,7 +152,7 @@ def get_into(client: Client, artifact: str, target: IO[bytes], digest: bytes = b
                 raise TransferError(
                     f"failed to get artifact {artifact!r} {corrupt} times: {error}"
                 ) from error
-            download = _Download(artifact, digest, target)
+            download = _Download(artifact, expected, target)
         except Unavailable:
             if download.left_bytes() == left_bytes:
                 raise  # nothing was received before the timeout
@@ -165,13 +165,13 @@ def get_into(client: Client, artifact: str, target: IO[bytes], digest: bytes = b
 class _Download:
     """The received part of an artifact. Several attempts continue it."""
 
-    def __init__(self, artifact: str, digest: bytes, target: IO[bytes]) -> None:
+    def __init__(self, artifact: str, expected: Digests, target: IO[bytes]) -> None:
         self._artifact = artifact
-        self._digest = digest
-        self._announced: Optional[Tuple[int, bytes]] = None
+        self._expected = expected
+        self._total_bytes: Optional[int] = None
         self._target = target
         self._received = 0
-        self._hash = hashlib.sha256()
+        self._verifier = Verifier()
         self._progress = Progress(f"downloading artifact {artifact}")
         target.seek(0)
         target.truncate()
@@ -188,11 +188,12 @@ class _Download:
 
     def left_bytes(self) -> Optional[int]:
         """Returns how many bytes are missing, or None before the first chunk."""
-        return None if self._announced is None else self._announced[0] - self._received
+        return None if self._total_bytes is None else self._total_bytes - self._received
 
     def _take(self, chunk: Any) -> None:
-        if self._announced is None:
-            self._announced = (chunk.total_bytes, chunk.digest)
+        if self._total_bytes is None:
+            self._total_bytes = int(chunk.total_bytes)
+            self._verifier = Verifier(self._expected, Digests(chunk.digest, chunk.blake3))
             # The next attempt asks for the id, because the name may then belong to another
             # artifact.
             self._artifact = chunk.artifact_id or self._artifact
@@ -200,21 +201,19 @@ class _Download:
             raise _Corrupt(
                 f"the chunk at offset {chunk.offset} is corrupt, or {self._received} was expected"
             )
-        if self._received + len(chunk.data) > self._announced[0]:
-            raise _Corrupt(f"more than the announced {self._announced[0]} bytes")
+        if self._received + len(chunk.data) > self._total_bytes:
+            raise _Corrupt(f"more than the announced {self._total_bytes} bytes")
         self._target.write(chunk.data)
-        self._hash.update(chunk.data)
+        self._verifier.update(chunk.data)
         self._received += len(chunk.data)
-        self._progress.set(self._received, self._announced[0])
+        self._progress.set(self._received, self._total_bytes)
 
     def finish(self) -> None:
         """Raises _Corrupt unless the target has the whole artifact."""
-        total_bytes, announced = self._announced or (0, b"")
-        if self._announced is None or self._received != total_bytes:
-            raise _Corrupt(f"{self._received} bytes instead of {total_bytes}")
-        for expected in (announced, self._digest):
-            if expected and self._hash.digest() != expected:
-                raise _Corrupt("SHA-256 differs from the one announced")
+        if self._received != self._total_bytes:
+            raise _Corrupt(f"{self._received} bytes instead of {self._total_bytes or 0}")
+        if (mismatch := self._verifier.mismatch()) is not None:
+            raise _Corrupt(mismatch)
         self._target.flush()
 
 

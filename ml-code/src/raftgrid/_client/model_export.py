@@ -10,6 +10,7 @@ import tempfile
 from pathlib import Path
 from typing import Any, Dict, Iterable, List, NamedTuple, Optional
 
+from .._common.digests import Digests
 from .._tensors import adapter, tensor_file
 from .._tensors.frozen import Description
 from ..errors import RaftgridError
@@ -71,13 +72,13 @@ def write(client: Client, job_id: str, folder: Path) -> List[str]:
 
 
 def _download(
-    client: Client, artifact: str, folder: Path, digest: bytes = b""
+    client: Client, artifact: str, folder: Path, sha256: bytes = b""
 ) -> Optional[mmap.mmap]:
     """Returns None if the artifact doesn't exist. It may be larger than the memory, so its file is
     on the disk of `folder`."""
     existing = next(each for each in (folder, *folder.absolute().parents) if each.is_dir())
     with tempfile.TemporaryFile(dir=existing) as file:
-        if not artifacts.get_into(client, artifact, file, digest):
+        if not artifacts.get_into(client, artifact, file, Digests(sha256)):
             return None
         return mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)
 

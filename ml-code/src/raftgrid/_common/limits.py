@@ -69,6 +69,9 @@ ONE_CHUNK_BYTES_MAX = 64 << 10
 """Size of a gradient that is cheaper to send in one message than as a sealed file."""
 TENSOR_HEADERS_KEPT = 8
 """Headers of models and gradients that a process remembers. They are the same in each round."""
+CACHED_ELEMENTS = 1 << 16
+"""Elements of a tensor that are processed at once, so that temporary arrays fit into the
+processor's cache."""
 FROZEN_SAMPLES = 64
 """About so many values of each frozen tensor are compared in each step."""
 FROZEN_COPY_BYTES_MAX = 64 << 20

@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class PutArtifactChunk(_message.Message):
-    __slots__ = ("name", "total_bytes", "digest", "data", "offset", "crc32c", "request_id", "kind", "versioned", "keep", "job_id")
+    __slots__ = ("name", "total_bytes", "digest", "data", "offset", "crc32c", "request_id", "kind", "versioned", "keep", "job_id", "blake3")
     NAME_FIELD_NUMBER: _ClassVar[int]
     TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
@@ -19,6 +19,7 @@ class PutArtifactChunk(_message.Message):
     VERSIONED_FIELD_NUMBER: _ClassVar[int]
     KEEP_FIELD_NUMBER: _ClassVar[int]
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    BLAKE3_FIELD_NUMBER: _ClassVar[int]
     name: str
     total_bytes: int
     digest: bytes
@@ -30,7 +31,8 @@ class PutArtifactChunk(_message.Message):
     versioned: bool
     keep: int
     job_id: str
-    def __init__(self, name: _Optional[str] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., request_id: _Optional[str] = ..., kind: _Optional[str] = ..., versioned: bool = ..., keep: _Optional[int] = ..., job_id: _Optional[str] = ...) -> None: ...
+    blake3: bytes
+    def __init__(self, name: _Optional[str] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., request_id: _Optional[str] = ..., kind: _Optional[str] = ..., versioned: bool = ..., keep: _Optional[int] = ..., job_id: _Optional[str] = ..., blake3: _Optional[bytes] = ...) -> None: ...
 
 class PutArtifactResponse(_message.Message):
     __slots__ = ("artifact_id", "digest", "existing", "version")
@@ -53,20 +55,22 @@ class GetArtifactRequest(_message.Message):
     def __init__(self, artifact: _Optional[str] = ..., offset: _Optional[int] = ...) -> None: ...
 
 class ArtifactChunk(_message.Message):
-    __slots__ = ("data", "offset", "crc32c", "total_bytes", "digest", "artifact_id")
+    __slots__ = ("data", "offset", "crc32c", "total_bytes", "digest", "blake3", "artifact_id")
     DATA_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     CRC32C_FIELD_NUMBER: _ClassVar[int]
     TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
+    BLAKE3_FIELD_NUMBER: _ClassVar[int]
     ARTIFACT_ID_FIELD_NUMBER: _ClassVar[int]
     data: bytes
     offset: int
     crc32c: int
     total_bytes: int
     digest: bytes
+    blake3: bytes
     artifact_id: str
-    def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., artifact_id: _Optional[str] = ...) -> None: ...
+    def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., blake3: _Optional[bytes] = ..., artifact_id: _Optional[str] = ...) -> None: ...
 
 class StatArtifactRequest(_message.Message):
     __slots__ = ("artifact",)
@@ -75,12 +79,13 @@ class StatArtifactRequest(_message.Message):
     def __init__(self, artifact: _Optional[str] = ...) -> None: ...
 
 class ArtifactInfo(_message.Message):
-    __slots__ = ("artifact_id", "name", "kind", "total_bytes", "digest", "holders", "state", "versions", "principal", "key", "derived")
+    __slots__ = ("artifact_id", "name", "kind", "total_bytes", "digest", "blake3", "holders", "state", "versions", "principal", "key", "derived")
     ARTIFACT_ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
+    BLAKE3_FIELD_NUMBER: _ClassVar[int]
     HOLDERS_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     VERSIONS_FIELD_NUMBER: _ClassVar[int]
@@ -92,13 +97,14 @@ class ArtifactInfo(_message.Message):
     kind: str
     total_bytes: int
     digest: bytes
+    blake3: bytes
     holders: _containers.RepeatedScalarFieldContainer[int]
     state: str
     versions: _containers.RepeatedCompositeFieldContainer[ArtifactVersion]
     principal: str
     key: str
     derived: bool
-    def __init__(self, artifact_id: _Optional[str] = ..., name: _Optional[str] = ..., kind: _Optional[str] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., holders: _Optional[_Iterable[int]] = ..., state: _Optional[str] = ..., versions: _Optional[_Iterable[_Union[ArtifactVersion, _Mapping]]] = ..., principal: _Optional[str] = ..., key: _Optional[str] = ..., derived: bool = ...) -> None: ...
+    def __init__(self, artifact_id: _Optional[str] = ..., name: _Optional[str] = ..., kind: _Optional[str] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., blake3: _Optional[bytes] = ..., holders: _Optional[_Iterable[int]] = ..., state: _Optional[str] = ..., versions: _Optional[_Iterable[_Union[ArtifactVersion, _Mapping]]] = ..., principal: _Optional[str] = ..., key: _Optional[str] = ..., derived: bool = ...) -> None: ...
 
 class ArtifactVersion(_message.Message):
     __slots__ = ("name", "version", "created_ms")

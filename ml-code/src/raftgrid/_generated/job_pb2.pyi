@@ -764,32 +764,30 @@ class LedgerRounds(_message.Message):
     def __init__(self, rounds: _Optional[_Iterable[_Union[LedgerRound, _Mapping]]] = ...) -> None: ...
 
 class LedgerRound(_message.Message):
-    __slots__ = ("round", "job_id", "job_created_at_ms", "input_model_digest", "input_optimizer_state_digest", "bundle_digest", "optimizer", "combine", "entries", "expected", "model_digest", "chain_hash")
+    __slots__ = ("round", "job_id", "job_created_at_ms", "model_blake3", "bundle_digest", "optimizer", "combine", "entries", "expected", "update_digest", "chain_hash")
     ROUND_FIELD_NUMBER: _ClassVar[int]
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     JOB_CREATED_AT_MS_FIELD_NUMBER: _ClassVar[int]
-    INPUT_MODEL_DIGEST_FIELD_NUMBER: _ClassVar[int]
-    INPUT_OPTIMIZER_STATE_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    MODEL_BLAKE3_FIELD_NUMBER: _ClassVar[int]
     BUNDLE_DIGEST_FIELD_NUMBER: _ClassVar[int]
     OPTIMIZER_FIELD_NUMBER: _ClassVar[int]
     COMBINE_FIELD_NUMBER: _ClassVar[int]
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     EXPECTED_FIELD_NUMBER: _ClassVar[int]
-    MODEL_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    UPDATE_DIGEST_FIELD_NUMBER: _ClassVar[int]
     CHAIN_HASH_FIELD_NUMBER: _ClassVar[int]
     round: int
     job_id: str
     job_created_at_ms: int
-    input_model_digest: bytes
-    input_optimizer_state_digest: bytes
+    model_blake3: bytes
     bundle_digest: bytes
     optimizer: _ml_pb2.Optimizer
     combine: _ml_pb2.Combine
     entries: _containers.RepeatedCompositeFieldContainer[LedgerEntry]
     expected: int
-    model_digest: bytes
+    update_digest: bytes
     chain_hash: bytes
-    def __init__(self, round: _Optional[int] = ..., job_id: _Optional[str] = ..., job_created_at_ms: _Optional[int] = ..., input_model_digest: _Optional[bytes] = ..., input_optimizer_state_digest: _Optional[bytes] = ..., bundle_digest: _Optional[bytes] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[LedgerEntry, _Mapping]]] = ..., expected: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., chain_hash: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, round: _Optional[int] = ..., job_id: _Optional[str] = ..., job_created_at_ms: _Optional[int] = ..., model_blake3: _Optional[bytes] = ..., bundle_digest: _Optional[bytes] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[LedgerEntry, _Mapping]]] = ..., expected: _Optional[int] = ..., update_digest: _Optional[bytes] = ..., chain_hash: _Optional[bytes] = ...) -> None: ...
 
 class LedgerEntry(_message.Message):
     __slots__ = ("shard", "node_id", "digest", "weight_bits", "rows", "loss", "norm", "batches")
@@ -864,19 +862,21 @@ class RecomputeRoundRequest(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., round: _Optional[int] = ...) -> None: ...
 
 class RecomputeRoundResponse(_message.Message):
-    __slots__ = ("round", "node_id", "contributions", "model_digest", "optimizer_state_digest", "ledger_model_digest", "ledger_optimizer_state_digest")
+    __slots__ = ("round", "node_id", "contributions", "model_digest", "model_blake3", "update_digest", "ledger_model_blake3", "ledger_update_digest")
     ROUND_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     CONTRIBUTIONS_FIELD_NUMBER: _ClassVar[int]
     MODEL_DIGEST_FIELD_NUMBER: _ClassVar[int]
-    OPTIMIZER_STATE_DIGEST_FIELD_NUMBER: _ClassVar[int]
-    LEDGER_MODEL_DIGEST_FIELD_NUMBER: _ClassVar[int]
-    LEDGER_OPTIMIZER_STATE_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    MODEL_BLAKE3_FIELD_NUMBER: _ClassVar[int]
+    UPDATE_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    LEDGER_MODEL_BLAKE3_FIELD_NUMBER: _ClassVar[int]
+    LEDGER_UPDATE_DIGEST_FIELD_NUMBER: _ClassVar[int]
     round: int
     node_id: int
     contributions: int
     model_digest: bytes
-    optimizer_state_digest: bytes
-    ledger_model_digest: bytes
-    ledger_optimizer_state_digest: bytes
-    def __init__(self, round: _Optional[int] = ..., node_id: _Optional[int] = ..., contributions: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., optimizer_state_digest: _Optional[bytes] = ..., ledger_model_digest: _Optional[bytes] = ..., ledger_optimizer_state_digest: _Optional[bytes] = ...) -> None: ...
+    model_blake3: bytes
+    update_digest: bytes
+    ledger_model_blake3: bytes
+    ledger_update_digest: bytes
+    def __init__(self, round: _Optional[int] = ..., node_id: _Optional[int] = ..., contributions: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., model_blake3: _Optional[bytes] = ..., update_digest: _Optional[bytes] = ..., ledger_model_blake3: _Optional[bytes] = ..., ledger_update_digest: _Optional[bytes] = ...) -> None: ...

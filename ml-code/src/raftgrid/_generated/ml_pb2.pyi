@@ -53,7 +53,7 @@ class ModelRequest(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., version: _Optional[int] = ..., offset: _Optional[int] = ..., version_given: bool = ..., part: _Optional[_Union[ModelPart, str]] = ...) -> None: ...
 
 class ModelChunk(_message.Message):
-    __slots__ = ("chunk_id", "data", "offset", "crc32c", "version", "total_bytes", "digest", "optimizer", "model_digest", "model_blake3")
+    __slots__ = ("chunk_id", "data", "offset", "crc32c", "version", "total_bytes", "digest", "blake3", "model_id", "model_blake3", "optimizer", "base_model_id", "update_digest")
     CHUNK_ID_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
@@ -61,9 +61,12 @@ class ModelChunk(_message.Message):
     VERSION_FIELD_NUMBER: _ClassVar[int]
     TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
-    OPTIMIZER_FIELD_NUMBER: _ClassVar[int]
-    MODEL_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    BLAKE3_FIELD_NUMBER: _ClassVar[int]
+    MODEL_ID_FIELD_NUMBER: _ClassVar[int]
     MODEL_BLAKE3_FIELD_NUMBER: _ClassVar[int]
+    OPTIMIZER_FIELD_NUMBER: _ClassVar[int]
+    BASE_MODEL_ID_FIELD_NUMBER: _ClassVar[int]
+    UPDATE_DIGEST_FIELD_NUMBER: _ClassVar[int]
     chunk_id: int
     data: bytes
     offset: int
@@ -71,13 +74,16 @@ class ModelChunk(_message.Message):
     version: int
     total_bytes: int
     digest: bytes
-    optimizer: Optimizer
-    model_digest: bytes
+    blake3: bytes
+    model_id: bytes
     model_blake3: bytes
-    def __init__(self, chunk_id: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., version: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., optimizer: _Optional[_Union[Optimizer, _Mapping]] = ..., model_digest: _Optional[bytes] = ..., model_blake3: _Optional[bytes] = ...) -> None: ...
+    optimizer: Optimizer
+    base_model_id: bytes
+    update_digest: bytes
+    def __init__(self, chunk_id: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., version: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., blake3: _Optional[bytes] = ..., model_id: _Optional[bytes] = ..., model_blake3: _Optional[bytes] = ..., optimizer: _Optional[_Union[Optimizer, _Mapping]] = ..., base_model_id: _Optional[bytes] = ..., update_digest: _Optional[bytes] = ...) -> None: ...
 
 class GradientChunk(_message.Message):
-    __slots__ = ("job_id", "worker_id", "data", "round", "shard", "task_id", "lease_epoch", "offset", "crc32c", "total_bytes", "digest", "weight", "metrics_json", "shard_state_artifact", "platform_fingerprint", "no_data", "rows", "replayed_rounds", "compute_ms", "offered_digest", "holder", "sync_message", "sketch", "skipped", "repeated_ms", "state_holder", "is_final_state", "batches", "needs_main")
+    __slots__ = ("job_id", "worker_id", "data", "round", "shard", "task_id", "lease_epoch", "offset", "crc32c", "total_bytes", "digest", "blake3", "model_blake3", "weight", "metrics_json", "shard_state_artifact", "platform_fingerprint", "no_data", "rows", "replayed_rounds", "compute_ms", "offered_digest", "holder", "sync_message", "sketch", "skipped", "repeated_ms", "state_holder", "is_final_state", "batches", "needs_main")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     WORKER_ID_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
@@ -89,6 +95,8 @@ class GradientChunk(_message.Message):
     CRC32C_FIELD_NUMBER: _ClassVar[int]
     TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
+    BLAKE3_FIELD_NUMBER: _ClassVar[int]
+    MODEL_BLAKE3_FIELD_NUMBER: _ClassVar[int]
     WEIGHT_FIELD_NUMBER: _ClassVar[int]
     METRICS_JSON_FIELD_NUMBER: _ClassVar[int]
     SHARD_STATE_ARTIFACT_FIELD_NUMBER: _ClassVar[int]
@@ -118,6 +126,8 @@ class GradientChunk(_message.Message):
     crc32c: int
     total_bytes: int
     digest: bytes
+    blake3: bytes
+    model_blake3: bytes
     weight: float
     metrics_json: bytes
     shard_state_artifact: str
@@ -136,7 +146,7 @@ class GradientChunk(_message.Message):
     is_final_state: bool
     batches: _types_pb2.BatchSpan
     needs_main: bool
-    def __init__(self, job_id: _Optional[str] = ..., worker_id: _Optional[str] = ..., data: _Optional[bytes] = ..., round: _Optional[int] = ..., shard: _Optional[int] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., weight: _Optional[float] = ..., metrics_json: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ..., no_data: bool = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., replayed_rounds: _Optional[int] = ..., compute_ms: _Optional[int] = ..., offered_digest: _Optional[bytes] = ..., holder: _Optional[_Union[SlicePort, _Mapping]] = ..., sync_message: _Optional[bytes] = ..., sketch: _Optional[bytes] = ..., skipped: bool = ..., repeated_ms: _Optional[int] = ..., state_holder: _Optional[_Union[SlicePort, _Mapping]] = ..., is_final_state: bool = ..., batches: _Optional[_Union[_types_pb2.BatchSpan, _Mapping]] = ..., needs_main: bool = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., worker_id: _Optional[str] = ..., data: _Optional[bytes] = ..., round: _Optional[int] = ..., shard: _Optional[int] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., blake3: _Optional[bytes] = ..., model_blake3: _Optional[bytes] = ..., weight: _Optional[float] = ..., metrics_json: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ..., no_data: bool = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., replayed_rounds: _Optional[int] = ..., compute_ms: _Optional[int] = ..., offered_digest: _Optional[bytes] = ..., holder: _Optional[_Union[SlicePort, _Mapping]] = ..., sync_message: _Optional[bytes] = ..., sketch: _Optional[bytes] = ..., skipped: bool = ..., repeated_ms: _Optional[int] = ..., state_holder: _Optional[_Union[SlicePort, _Mapping]] = ..., is_final_state: bool = ..., batches: _Optional[_Union[_types_pb2.BatchSpan, _Mapping]] = ..., needs_main: bool = ...) -> None: ...
 
 class SlicePort(_message.Message):
     __slots__ = ("address", "certificate", "token")
@@ -261,12 +271,13 @@ class InitModelChunk(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., optimizer: _Optional[_Union[Optimizer, _Mapping]] = ..., platform_fingerprint: _Optional[bytes] = ..., combine: _Optional[_Union[Combine, _Mapping]] = ..., pins_shards: bool = ..., offered_digest: _Optional[bytes] = ...) -> None: ...
 
 class ShardStep(_message.Message):
-    __slots__ = ("round", "shard", "num_shards", "seed", "model_digest", "shard_state_artifact", "rows", "previous_digest", "previous_round", "replay", "gradient_digest", "sync_messages", "has_moved", "has_same_program", "held_state", "state_holder", "donor", "early_updates", "is_elastic")
+    __slots__ = ("round", "shard", "num_shards", "seed", "model_id", "model_blake3", "shard_state_artifact", "rows", "previous_digest", "previous_round", "replay", "gradient_digest", "sync_messages", "has_moved", "has_same_program", "held_state", "state_holder", "donor", "early_updates", "is_elastic")
     ROUND_FIELD_NUMBER: _ClassVar[int]
     SHARD_FIELD_NUMBER: _ClassVar[int]
     NUM_SHARDS_FIELD_NUMBER: _ClassVar[int]
     SEED_FIELD_NUMBER: _ClassVar[int]
-    MODEL_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    MODEL_ID_FIELD_NUMBER: _ClassVar[int]
+    MODEL_BLAKE3_FIELD_NUMBER: _ClassVar[int]
     SHARD_STATE_ARTIFACT_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_DIGEST_FIELD_NUMBER: _ClassVar[int]
@@ -285,7 +296,8 @@ class ShardStep(_message.Message):
     shard: int
     num_shards: int
     seed: int
-    model_digest: bytes
+    model_id: bytes
+    model_blake3: bytes
     shard_state_artifact: str
     rows: _types_pb2.RowSpan
     previous_digest: bytes
@@ -300,7 +312,7 @@ class ShardStep(_message.Message):
     donor: ShardStep
     early_updates: int
     is_elastic: bool
-    def __init__(self, round: _Optional[int] = ..., shard: _Optional[int] = ..., num_shards: _Optional[int] = ..., seed: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., previous_digest: _Optional[bytes] = ..., previous_round: _Optional[int] = ..., replay: _Optional[_Iterable[_Union[ShardStep, _Mapping]]] = ..., gradient_digest: _Optional[bytes] = ..., sync_messages: _Optional[_Iterable[bytes]] = ..., has_moved: bool = ..., has_same_program: bool = ..., held_state: _Optional[_Union[StateId, _Mapping]] = ..., state_holder: _Optional[_Union[SlicePort, _Mapping]] = ..., donor: _Optional[_Union[ShardStep, _Mapping]] = ..., early_updates: _Optional[int] = ..., is_elastic: bool = ...) -> None: ...
+    def __init__(self, round: _Optional[int] = ..., shard: _Optional[int] = ..., num_shards: _Optional[int] = ..., seed: _Optional[int] = ..., model_id: _Optional[bytes] = ..., model_blake3: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., previous_digest: _Optional[bytes] = ..., previous_round: _Optional[int] = ..., replay: _Optional[_Iterable[_Union[ShardStep, _Mapping]]] = ..., gradient_digest: _Optional[bytes] = ..., sync_messages: _Optional[_Iterable[bytes]] = ..., has_moved: bool = ..., has_same_program: bool = ..., held_state: _Optional[_Union[StateId, _Mapping]] = ..., state_holder: _Optional[_Union[SlicePort, _Mapping]] = ..., donor: _Optional[_Union[ShardStep, _Mapping]] = ..., early_updates: _Optional[int] = ..., is_elastic: bool = ...) -> None: ...
 
 class StateId(_message.Message):
     __slots__ = ("shard", "next_round", "digest", "epoch")

@@ -11,6 +11,7 @@ from typing import Any, Dict, List
 
 from .._client import artifacts
 from .._client.control_plane import Client
+from .._common.digests import UNKNOWN, Digests
 from .._common.services import Service
 from .._generated import artifact_pb2, job_pb2
 from .._trainer.backend import JobInfo, StepInfo, with_closing_messages
@@ -149,8 +150,8 @@ class History:
             self._download(self.kept.shard_state_artifact, folder / STATE_FILE)
         for step in self.kept.steps:
             model = f"{self.job.job_id}/model@{step.round}"
-            digest = self.ledger[step.round].input_model_digest
-            self._download(model, model_file(folder, step.round), digest)
+            expected = Digests(blake3=self.ledger[step.round].model_blake3)
+            self._download(model, model_file(folder, step.round), expected)
 
     def download_code(self, folder: Path) -> None:
         spec = self.job.spec
@@ -181,15 +182,15 @@ class History:
                 has_root = len(entries) == 1 and entries[0].is_dir()
                 (entries[0] if has_root else unpacked).rename(folder / name)
 
-    def _unpack(self, artifact: str, folder: Path, digest: bytes = b"") -> None:
+    def _unpack(self, artifact: str, folder: Path, sha256: bytes = b"") -> None:
         if not hasattr(tarfile, "data_filter"):
             raise Refused("this Python can't unpack files safely; try: its newest patch release")
         with tempfile.NamedTemporaryFile(dir=folder.parent) as file:
-            self._download(artifact, Path(file.name), digest)
+            self._download(artifact, Path(file.name), Digests(sha256))
             with tarfile.open(file.name) as archive:
                 archive.extractall(folder, filter="data")
 
-    def _download(self, artifact: str, path: Path, digest: bytes = b"") -> None:
+    def _download(self, artifact: str, path: Path, expected: Digests = UNKNOWN) -> None:
         with path.open("wb") as file:
-            if not artifacts.get_into(self._client, artifact, file, digest):
+            if not artifacts.get_into(self._client, artifact, file, expected):
                 raise NotFound(f"the step needs artifact {artifact}, which no longer exists")

@@ -29,8 +29,8 @@ def compare(history: History, result: Result) -> Dict[str, Any]:
         "round": history.round,
         "shard": history.shard,
         "equal": history.round not in differing,
-        "sha256": result.digests[-1].hex(),
-        "ledger_sha256": entry.digest.hex(),
+        "blake3": result.digests[-1].hex(),
+        "ledger_blake3": entry.digest.hex(),
         "loss": json.loads(result.gradient.metrics_json or "{}").get("loss"),
         "ledger_loss": float(entry.loss) if entry.loss else None,
         "distance": _distance(result.gradient.sketch, history.kept.sketch),
@@ -48,7 +48,7 @@ def lines(verdict: Dict[str, Any]) -> List[str]:
     step = f"round {verdict['round']} of shard {verdict['shard']}"
     losses = [] if verdict["loss"] is None else [f"loss {verdict['loss']}"]
     if verdict["equal"]:
-        return [*losses, f"{step} is equal to the ledger: SHA-256 {verdict['sha256']}"]
+        return [*losses, f"{step} is equal to the ledger: BLAKE3 {verdict['blake3']}"]
     found = [f"{loss}, and {verdict['ledger_loss']} in the ledger" for loss in losses]
     if verdict["distance"] is not None:
         found.append(f"the relative distance is about {verdict['distance']:.2g}")
@@ -56,7 +56,7 @@ def lines(verdict: Dict[str, Any]) -> List[str]:
         found.append(f"round {verdict['differing_rounds'][0]} is the first that differs")
     found += [f"unlike on {verdict['node']}, {it}" for it in verdict["machine_differences"]]
     found += [f"lineage: {change}" for change in verdict["lineage"]]
-    digests = f"SHA-256 {verdict['sha256'][:16]} instead of {verdict['ledger_sha256'][:16]}"
+    digests = f"BLAKE3 {verdict['blake3'][:16]} instead of {verdict['ledger_blake3'][:16]}"
     return [*found, f"{step} DIFFERS from the ledger: {digests}"]
 
 

@@ -16,8 +16,9 @@ from functools import lru_cache
 from typing import Any, Dict, Iterator, List, Mapping, NamedTuple, Optional, Tuple, Union
 
 import numpy as np
+from blake3 import blake3
 
-from .._common.limits import TENSOR_HEADERS_KEPT
+from .._common.limits import CACHED_ELEMENTS, TENSOR_HEADERS_KEPT
 from .._generated.wire_limits import (
     TENSOR_BYTES_MAX,
     TENSOR_HEADER_BYTES_MAX,
@@ -45,8 +46,8 @@ class _Tensor(NamedTuple):
 
 
 class Delta:
-    """`before - after`, computed whenever NumPy converts it. So a push needs memory for one tensor,
-    and not for a second model."""
+    """`before - after`, computed whenever it is read. So a push needs no memory for a second
+    model."""
 
     def __init__(self, before: np.ndarray, after: np.ndarray) -> None:
         self._before = before
@@ -57,6 +58,15 @@ class Delta:
     def __array__(self, dtype: Any = None, copy: Optional[bool] = None) -> np.ndarray:
         with np.errstate(all="ignore"):
             return np.asarray(self._before - self._after, dtype)
+
+    def parts(self) -> Iterator[np.ndarray]:
+        """Yields the elements in row-major order. A whole tensor would need new pages, which take
+        longer than the subtraction."""
+        before = np.ravel(self._before)
+        after = np.ravel(self._after)
+        for start in range(0, before.size, CACHED_ELEMENTS):
+            part = slice(start, start + CACHED_ELEMENTS)
+            yield np.asarray(Delta(before[part], after[part]), self.dtype)
 
 
 Values = Mapping[str, Union[np.ndarray, Delta]]
@@ -102,6 +112,13 @@ class File:
             found.update(piece)
         return found.digest()
 
+    def blake3(self) -> bytes:
+        """Returns the BLAKE3 of the file, which the ledger has for a gradient."""
+        found = blake3()
+        for piece in self.views():
+            found.update(piece)
+        return found.digest()
+
     def chunks(self, size: int) -> Iterator[bytes]:
         """Yields the file in chunks of `size` bytes. The last one can be shorter."""
         if 0 < self._total_bytes <= size:
@@ -136,7 +153,9 @@ class _TensorFile(File):
     def views(self) -> Iterator[memoryview]:
         yield from self.pieces
         for tensor in self._tensors:
-            yield np.ascontiguousarray(self._values[tensor.name], tensor.dtype).data.cast("B")
+            value = self._values[tensor.name]
+            for part in value.parts() if isinstance(value, Delta) else [value]:
+                yield np.ascontiguousarray(part, tensor.dtype).data.cast("B")
 
 
 def to_bytes(params: Mapping[str, np.ndarray], description: str = "") -> bytes:
@@ -329,6 +348,8 @@ def are_finite(values: Values) -> bool:
 
 def not_finite(params: Mapping[str, np.ndarray]) -> Optional[str]:
     """Describes the first element that is not finite, or returns None."""
+    if are_finite(params):
+        return None
     for name in canonical_names(params):
         bad = np.flatnonzero(~np.isfinite(params[name]))
         if bad.size:

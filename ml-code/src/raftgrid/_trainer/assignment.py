@@ -190,7 +190,7 @@ class Assignment:
     def _finish_replay(self, file: tensor_file.File, state: Snapshot) -> PushResult:
         info = self.info
         self.after = Held(state.detached())
-        if info.gradient_digest != (digest := file.sha256()):
+        if info.gradient_digest != (digest := file.blake3()):
             self.trainer.backend.send_digest(info.round, info.shard, digest, self._sketch)
             return PushResult(
                 Outcome.MISMATCH,
@@ -200,4 +200,4 @@ class Assignment:
 
     def model(self) -> Params:
         """Returns the model of this step as read-only arrays."""
-        return self.trainer.model(self.info.model_version, self.info.model_digest)
+        return self.trainer.model(self.info.model_version, self.info.model_id)

@@ -41,7 +41,7 @@ class PushResult:
     position: int = 0
     """Position in the log at which the gradient was committed. 0 without a cluster."""
     digest: bytes = field(default=b"", repr=False, compare=False)
-    """SHA-256 of the gradient. Empty without a cluster."""
+    """BLAKE3 of the gradient. Empty without a cluster."""
     is_repetition: bool = field(default=False, repr=False, compare=False)
     """The job has these bytes from another trainer."""
 
@@ -92,19 +92,20 @@ class StepInfo(NamedTuple):
     num_shards: int
     seed: int
     model_version: int
-    model_digest: bytes = b""
+    model_id: bytes = b""
+    """Identifies that model, which its version doesn't after a restore or a rewind."""
     shard_state_artifact: str = ""
     """The shard's state before this step, or before `replay`."""
     rows: RowSpan = RowSpan()
     """The cursor of the shard."""
     previous_digest: bytes = b""
-    """SHA-256 of the shard's last gradient. Empty without a cluster."""
+    """BLAKE3 of the shard's last gradient. Empty without a cluster."""
     previous_round: Optional[int] = None
     """The round of that gradient. None: the shard has had none."""
     replay: Tuple["StepInfo", ...] = ()
     """The shard's steps since its state was stored, the oldest first."""
     gradient_digest: bytes = b""
-    """For a replay or a verification: SHA-256 of its accepted gradient."""
+    """For a replay or a verification: BLAKE3 of its accepted gradient."""
     sync_messages: Tuple[bytes, ...] = ()
     """With pinned shards: the message of each shard in the round before."""
     is_after_end: bool = False
@@ -198,9 +199,9 @@ class Backend(Protocol):
     def next_step(self) -> Optional[StepInfo]:
         """Waits for the next step. Returns None if the job needs no more steps of this process."""
 
-    def get_model(self, version: Optional[int], digest: bytes) -> Tuple[int, Buffer]:
-        """Returns the version and file of a model; the newest one if `version` is None. `digest` is
-        the expected SHA-256, or empty."""
+    def get_model(self, version: Optional[int], model_id: bytes) -> Tuple[int, Buffer]:
+        """Returns the version and file of a model; the newest one if `version` is None. `model_id`
+        is that of its `StepInfo`, or empty."""
 
     def get_state(self, artifact: str, shard: int) -> Snapshot:
         """Returns the bytes of a state. Raises StateIsGone."""

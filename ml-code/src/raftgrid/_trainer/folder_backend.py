@@ -109,7 +109,7 @@ class FolderBackend(SoleTrainer):
         if self._kept is not None and self._kept[0] == step.round:
             gradient = gradient._replace(state=StoredState(self._kept[1], 1))
         folder.put(bytes(file), "gradient", step.round, step.shard)
-        folder.put(Contribution(file.sha256(), gradient), "contribution", step.round, step.shard)
+        folder.put(Contribution(file.blake3(), gradient), "contribution", step.round, step.shard)
         last = folder.contribution(step.round - 1, step.shard)
         older = folder.contribution(step.round - 2, step.shard)
         if last and older and older.info.state.artifact != last.info.state.artifact:
@@ -120,7 +120,7 @@ class FolderBackend(SoleTrainer):
         if digest != self._step(round).gradient_digest:
             self._folder.put(f"round {round} of shard {shard}", job_folder.MISMATCH)
 
-    def get_model(self, version: Optional[int], digest: bytes) -> Tuple[int, bytes]:
+    def get_model(self, version: Optional[int], model_id: bytes) -> Tuple[int, bytes]:
         wanted = self._round if version is None else version
         model, _ = self._folder.get("model", wanted)
         return wanted, model

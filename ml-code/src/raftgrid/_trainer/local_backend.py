@@ -6,7 +6,6 @@ cluster. It stores nothing on disk.
 
 from __future__ import annotations
 
-import hashlib
 from typing import Dict, List, NamedTuple, Optional, Tuple
 
 from .._aggregation import weighted_mean
@@ -91,12 +90,10 @@ class LocalBackend(SoleTrainer):
             return None
         shard = self._next_shard(round_now)
         seed = shard_seed(self.info.seed, round_now, shard)
-        last = self._step if self._accepted else None
-        digest = last.model_digest if last else hashlib.sha256(self._models[-1]).digest()
         rows = RowSpan(self._row_total, self._cursors[shard])
         previous = round_now - 1 if round_now else None
         self._step = StepInfo(
-            round_now, shard, self.info.num_shards, seed, round_now, digest, "", rows, b"", previous
+            round_now, shard, self.info.num_shards, seed, round_now, b"", "", rows, b"", previous
         )
         return self._step
 
@@ -129,7 +126,7 @@ class LocalBackend(SoleTrainer):
         shown = "".join(f" {name}={value:.4f}" for name, value in metrics.items())
         print(f"round {len(self._models) - 1}/{self.info.rounds}{shown}", flush=True)
 
-    def get_model(self, version: Optional[int], digest: bytes) -> Tuple[int, bytes]:
+    def get_model(self, version: Optional[int], model_id: bytes) -> Tuple[int, bytes]:
         newest = len(self._models) - 1
         wanted = newest if version is None else version
         if newest < 0 or wanted != newest:

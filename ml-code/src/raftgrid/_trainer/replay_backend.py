@@ -74,7 +74,7 @@ class ReplayBackend(SoleTrainer):
         return self._next
 
     def push(self, step: StepInfo, file: File, gradient: GradientInfo) -> PushResult:
-        digest = file.sha256()
+        digest = file.blake3()
         if step.round != self._next.round:
             return PushResult(Outcome.DUPLICATE, digest=digest)
         self._digests.append(digest)
@@ -100,7 +100,7 @@ class ReplayBackend(SoleTrainer):
             time.sleep(_POLL_S)
         exit_quietly()
 
-    def get_model(self, version: Optional[int], digest: bytes) -> Tuple[int, bytes]:
+    def get_model(self, version: Optional[int], model_id: bytes) -> Tuple[int, bytes]:
         wanted = self._next.round if version is None else version
         try:
             return wanted, model_file(self._folder.path, wanted).read_bytes()

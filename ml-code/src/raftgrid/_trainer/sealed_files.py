@@ -44,6 +44,10 @@ _libc.munmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t]
 _MAP_FAILED = ctypes.c_void_p(-1).value
 
 
+class Unavailable(Exception):
+    """This process or workerd can't open a sealed file. The bytes are streamed instead."""
+
+
 def available() -> bool:
     """Returns whether the system has sealed files."""
     return hasattr(_libc, "memfd_create")

@@ -169,7 +169,7 @@ class Trainer:
         trained = {**parameters, **torch_module.buffers(module, tensors)}
         return Description(self._guard.sha256(module, tensors), *adapter.describe(module, trained))
 
-    def model(self, version: Optional[int], digest: bytes) -> Params:
+    def model(self, version: Optional[int], model_id: bytes) -> Params:
         """Returns a model as read-only arrays. The arguments are those of `Backend.get_model`."""
         if version is None or version != self._model_version or self._model_arrays is None:
             # Frees the last model first, so that memory never holds two large ones.
@@ -177,7 +177,7 @@ class Trainer:
             self._model = None
             self._model_arrays = None
             started_s = time.monotonic()
-            self._model_version, self._model = self.backend.get_model(version, digest)
+            self._model_version, self._model = self.backend.get_model(version, model_id)
             self.fetch_s += time.monotonic() - started_s
             arrays = tensor_file.from_bytes(self._model)
             self._description = Description.of_model(self._model)
@@ -189,9 +189,9 @@ class Trainer:
     def model_sha256(self) -> str:
         return "" if self._model is None else hashlib.sha256(self._model).hexdigest()
 
-    def load(self, version: Optional[int], digest: bytes, params: Any) -> Any:
+    def load(self, version: Optional[int], model_id: bytes, params: Any) -> Any:
         """See `Step.load`."""
-        model = self.model(version, digest)
+        model = self.model(version, model_id)
         self._reshard(params)
         if self._description is not None and pytree.is_module(params):
             torch_module.fill(
@@ -216,7 +216,7 @@ class Trainer:
         if module is None:
             return ()
         self._reshard(module)
-        model = self.model(step.model_version, step.model_digest)
+        model = self.model(step.model_version, step.model_id)
         if self._description is None:
             return ()
         # The marks can miss a swap of a few values. The job must not complete with one.

@@ -8,7 +8,6 @@ the changed parent process ends the retries.
 
 from __future__ import annotations
 
-import hashlib
 import json
 import logging
 import os
@@ -50,6 +49,7 @@ from . import sealed_files
 from .backend import GradientInfo, JobInfo, Outcome, PushResult, StateId, StateIsGone, StepInfo
 from .data_rows import RowSpan
 from .fingerprint import platform_fingerprint
+from .model_download import Corrupt, ModelDownload
 from .snapshot import Location, Snapshot
 
 T = TypeVar("T")
@@ -81,14 +81,6 @@ _OPTIONS = [
 _FILE_KEY = "raftgrid-file"
 """Metadata with the location of a sealed file, which replaces the bytes of a stream (see
 `sealed_files`)."""
-
-
-class _FileUnavailable(Exception):
-    """This process or workerd can't open a sealed file. The bytes are streamed instead."""
-
-
-class _Corrupt(Exception):
-    """A chunk or a whole file isn't what was announced."""
 
 
 class WorkerdBackend:
@@ -151,6 +143,7 @@ class WorkerdBackend:
             optimizer=rule.optimizer_message(),
             platform_fingerprint=platform_fingerprint(),
             pins_shards=rule.pins_shards,
+            digest=file.sha256(),
         )
         self._pins_shards = rule.pins_shards
         if self._optimizer is not None and self._optimizer != first["optimizer"]:
@@ -224,19 +217,19 @@ class WorkerdBackend:
             lambda: self._ml.NextShards(request, timeout=timeout, metadata=self._metadata),
         )
 
-    def get_model(self, version: Optional[int], digest: bytes) -> Tuple[int, Buffer]:
+    def get_model(self, version: Optional[int], model_id: bytes) -> Tuple[int, Buffer]:
         corrupt = 0
-        download = _Download(version, digest)
+        download = ModelDownload(version, model_id)
         while True:
             try:
                 self._call("GetModel", partial(self._receive, download))
                 return download.finish()
-            except _FileUnavailable as error:
+            except sealed_files.Unavailable as error:
                 _log.debug("models are streamed from now on: %s", error)
                 self._opens_files = False
                 self._workerd_opens_files = False
-                download = _Download(version, digest)
-            except _Corrupt as error:
+                download = ModelDownload(version, model_id)
+            except Corrupt as error:
                 corrupt += 1
                 if corrupt >= CORRUPT_ATTEMPTS_MAX:
                     raise TransferError(
@@ -244,9 +237,9 @@ class WorkerdBackend:
                     ) from error
                 _log.warning("the model is corrupt and is fetched again: %s", error)
                 if not download.is_resumable:
-                    download = _Download(version, digest)
+                    download = ModelDownload(version, model_id)
 
-    def _receive(self, download: "_Download") -> None:
+    def _receive(self, download: ModelDownload) -> None:
         request = ml_pb2.ModelRequest(
             job_id=self.info.job_id,
             task_id=self.info.task_id,
@@ -435,12 +428,12 @@ class WorkerdBackend:
         if not is_small and self._workerd_opens_files and self._offers_files:
             try:
                 return self._send_file(file, first)
-            except (_FileUnavailable, OSError) as error:
+            except (sealed_files.Unavailable, OSError) as error:
                 _log.debug("gradients are streamed from now on: %s", error)
                 self._offers_files = False
 
         def send() -> ml_pb2.Ack:
-            chunks = self._chunks(ml_pb2.GradientChunk, file, first)
+            chunks = self._chunks(ml_pb2.GradientChunk, file, dict(first, blake3=file.blake3()))
             timeout = _stream_timeout(len(file))
             if is_small:
                 (chunk,) = chunks
@@ -450,8 +443,8 @@ class WorkerdBackend:
         return self._call("SendGradients", send)
 
     def _send_file(self, file: File, first: Dict[str, Any]) -> ml_pb2.Ack:
-        """Sends a gradient as a sealed file. Raises _FileUnavailable if workerd can't open it, and
-        OSError if there isn't enough memory."""
+        """Sends a gradient as a sealed file. Raises sealed_files.Unavailable if workerd can't open
+        it, and OSError if there isn't enough memory."""
         with sealed_files.Sealed(file) as sealed:
             chunk = ml_pb2.GradientChunk(
                 job_id=self.info.job_id,
@@ -469,20 +462,15 @@ class WorkerdBackend:
                     )
                 except grpc.RpcError as error:
                     if call_status.reason(error) == types_pb2.REASON_FILE_NOT_READABLE:
-                        raise _FileUnavailable(error.details()) from error
+                        raise sealed_files.Unavailable(error.details()) from error
                     raise
 
             return self._call("SendGradients", send)
 
     def _chunks(self, message: Callable[..., T], file: File, first: Dict[str, Any]) -> Iterator[T]:
-        """Splits a file into messages. Only the first one has the fields `first`, the size and the
-        digest."""
+        """Splits a file into messages. Only the first one has the fields `first` and the size."""
         head = dict(
-            first,
-            job_id=self.info.job_id,
-            task_id=self.info.task_id,
-            total_bytes=len(file),
-            digest=file.sha256(),
+            first, job_id=self.info.job_id, task_id=self.info.task_id, total_bytes=len(file)
         )
         offset = 0
         for data in file.chunks(CHUNK_BYTES_MAX):
@@ -567,72 +555,6 @@ class WorkerdBackend:
             raise LeaseLost(f"{name}: the workerd that started this process is gone") from error
 
 
-class _Download:
-    """The received part of a model. Several attempts continue it."""
-
-    def __init__(self, version: Optional[int], digest: bytes) -> None:
-        self.version = version
-        self.data = bytearray()
-        self.file: Optional[Buffer] = None
-        self.is_resumable = True
-        self._digest = digest
-        self._total_bytes = 0
-        self._requested_version = version
-
-    def take(self, chunk: ml_pb2.ModelChunk, is_first: bool) -> None:
-        """Adds a chunk. Raises _Corrupt, and keeps the earlier chunks."""
-        if is_first:
-            self._begin(chunk)
-        if chunk.offset != len(self.data):
-            raise _Corrupt(f"chunk at offset {chunk.offset}, expected {len(self.data)}")
-        if google_crc32c.value(chunk.data) != chunk.crc32c:
-            raise _Corrupt(f"crc32c of the chunk at offset {chunk.offset} is wrong")
-        if len(self.data) + len(chunk.data) > self._total_bytes:
-            self.is_resumable = False
-            raise _Corrupt(f"more than {self._total_bytes} bytes")
-        self.data += chunk.data
-
-    def take_file(self, head: ml_pb2.ModelChunk, location: str) -> None:
-        """Takes the whole model from a sealed file, which workerd has checked. Raises
-        _FileUnavailable, and _Corrupt if it is another model."""
-        self._begin(head)
-        if not head.digest:
-            raise _FileUnavailable("the file has no digest")
-        try:
-            self.file = sealed_files.read(location, self._total_bytes)
-        except (OSError, ValueError) as error:
-            raise _FileUnavailable(str(error)) from error
-
-    def _begin(self, chunk: ml_pb2.ModelChunk) -> None:
-        if self._requested_version is not None and chunk.version != self._requested_version:
-            raise RaftgridError(
-                f"requested model {self._requested_version}, received {chunk.version}"
-            )
-        if self._digest and chunk.digest and chunk.digest != self._digest:
-            self.is_resumable = False
-            raise _Corrupt("the digest is not that of the requested model")
-        is_resumed = self.version is not None and self.data
-        if is_resumed and (chunk.version, chunk.total_bytes) != (self.version, self._total_bytes):
-            self.is_resumable = False
-            raise _Corrupt("the model changed during the transfer")
-        self.version = chunk.version
-        self._total_bytes = chunk.total_bytes
-        self._digest = self._digest or chunk.digest
-
-    def finish(self) -> Tuple[int, Buffer]:
-        """Returns the version and the file. Raises _Corrupt."""
-        if self.file is not None:
-            return self.version or 0, self.file
-        if self._total_bytes and len(self.data) != self._total_bytes:
-            # The stream ended early without an error. The next attempt continues it.
-            raise _Corrupt(f"{len(self.data)} bytes instead of {self._total_bytes}")
-        if self._digest and hashlib.sha256(self.data).digest() != self._digest:
-            self.is_resumable = False
-            raise _Corrupt("SHA-256 differs from the one announced")
-        # Not a copy, because models can be large.
-        return self.version or 0, self.data
-
-
 def _step_info(step: ml_pb2.ShardStep) -> StepInfo:
     return StepInfo(
         step.round,
@@ -640,7 +562,7 @@ def _step_info(step: ml_pb2.ShardStep) -> StepInfo:
         step.num_shards,
         step.seed,
         step.round,
-        step.model_digest,
+        step.model_id,
         step.shard_state_artifact,
         RowSpan(step.rows.total, step.rows.first),
         step.previous_digest,

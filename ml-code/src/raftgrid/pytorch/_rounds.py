@@ -300,7 +300,7 @@ class Rounds:
 
     def _compare(self, result: Contribution) -> None:
         step = self._step
-        digest = result.file.sha256()
+        digest = result.file.blake3()
         self._backend.send_digest(step.round, step.shard, digest, result.sketch)
         if digest != step.gradient_digest:
             _log.warning("raftgrid: the replay of round %d differs from the ledger", step.round)
@@ -342,7 +342,7 @@ class Rounds:
         def push_and_fetch() -> StepInfo:
             step = self._push(copy, info)
             if not step.must_restart:
-                self._trainer.model(step.model_version, step.model_digest)
+                self._trainer.model(step.model_version, step.model_id)
             return step
 
         return _background.start(push_and_fetch)
@@ -359,8 +359,8 @@ class Rounds:
         return step
 
     def _model(self, version: int) -> Params:
-        digest = self._step.model_digest if version == self._step.round else b""
-        return self.journal.carried_model(version) or self._trainer.model(version, digest)
+        model_id = self._step.model_id if version == self._step.round else b""
+        return self.journal.carried_model(version) or self._trainer.model(version, model_id)
 
     def _hand_over(self) -> None:
         """Lets a changed script resume the job in this round. Any thread can call it."""

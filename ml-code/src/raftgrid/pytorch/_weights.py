@@ -84,7 +84,7 @@ class Weights:
         """Only that of rank 0 has values. Raises ScriptRefused."""
         self._trainer.check_noise_is_secret()
         self._trainer.check_frozen(step, self._module)
-        model = self._trainer.model(step.model_version, step.model_digest)
+        model = self._trainer.model(step.model_version, step.model_id)
         own = torch_module.values(self._module, model, self._frozen)
         if wrong := tensor_file.difference(model, own):
             raise ScriptRefused(f"the model has changed its shape: {wrong}; build it before Run")

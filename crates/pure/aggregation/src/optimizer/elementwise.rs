@@ -29,6 +29,16 @@ pub(crate) struct Slot {
     pub start: f64,
 }
 
+impl Slot {
+    /// Gives elements their initial value.
+    pub(crate) fn fill(&self, dtype: Dtype, data: &mut [u8]) {
+        match dtype {
+            Dtype::F32 => data.as_chunks_mut().0.fill((self.start as f32).to_le_bytes()),
+            Dtype::F64 => data.as_chunks_mut().0.fill(self.start.to_le_bytes()),
+        }
+    }
+}
+
 /// An algorithm with `N` state tensors for each model tensor.
 pub(crate) trait Elementwise<const N: usize>: Copy {
     /// Returns the slots. No prefix may be the beginning of another.
@@ -93,18 +103,17 @@ pub(crate) fn step<const N: usize>(
             let (parameters, tail) = rest.split_at_mut(data.len());
             rest = tail;
             let names = algorithm.slots().map(|slot| format!("{}{}", slot.prefix, spec.name));
-            let slots = names.each_ref().map(|name| before.get(name.as_str()).copied());
-            let slots_out =
-                names.map(|name| after.remove(&name).expect("the layout has every slot"));
-            let step = (!is_change).then(|| steps.next_of(tensor, spec));
-            match spec.dtype {
-                Dtype::F32 => step_tensor::<f32, N>(
-                    algorithm, step, data, gradient, slots, parameters, slots_out,
-                ),
-                Dtype::F64 => step_tensor::<f64, N>(
-                    algorithm, step, data, gradient, slots, parameters, slots_out,
-                ),
+            let mut slots =
+                names.each_ref().map(|name| after.remove(name).expect("the layout has every slot"));
+            parameters.copy_from_slice(data);
+            for ((slot, name), values) in algorithm.slots().iter().zip(&names).zip(&mut slots) {
+                match before.get(name.as_str()) {
+                    Some(stored) => values.copy_from_slice(stored),
+                    None => slot.fill(spec.dtype, values),
+                }
             }
+            let step = (!is_change).then(|| steps.next_of(tensor, spec));
+            step_tensor(algorithm, spec.dtype, step, gradient, parameters, slots);
         }
         if let Some(place) = after.remove(STEP_NAME) {
             place.copy_from_slice(&steps.to_bytes());
@@ -145,52 +154,49 @@ impl Steps {
         before.map(|before| Self { after: before.clone(), before }).ok_or(OptimizerError::State)
     }
 
-    /// Counts one step, however often it is called for a tensor. `part` is the tensor or a piece of
-    /// it. Returns the number of the step, from 1.
-    pub(crate) fn next_of(&mut self, tensor: usize, part: &TensorSpec) -> u64 {
-        // No window has a piece of an empty tensor.
-        self.after[tensor] = self.before[tensor] + u64::from(part.elements() > 0);
+    /// Returns the steps that a tensor had completed when this was read.
+    pub(crate) fn completed(&self, tensor: usize) -> u64 {
+        self.before[tensor]
+    }
+
+    /// Counts one step, unless the tensor is empty. Returns the number of the step, from 1.
+    fn next_of(&mut self, tensor: usize, spec: &TensorSpec) -> u64 {
+        self.after[tensor] = self.before[tensor] + u64::from(spec.elements() > 0);
         self.before[tensor] + 1
     }
 
-    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+    fn to_bytes(&self) -> Vec<u8> {
         self.after.iter().flat_map(|steps| (*steps as f64).to_le_bytes()).collect()
     }
 }
 
-/// Updates one tensor, or a part of it. Without a step, `gradient` is a change: it is
+/// Updates one tensor in place, or a part of it. Without a step, `gradient` is a change: it is
 /// subtracted, and the slots stay the same.
-pub(crate) fn step_tensor<E: Element, const N: usize>(
+pub(crate) fn step_tensor<const N: usize>(
     algorithm: &impl Elementwise<N>,
+    dtype: Dtype,
     step: Option<u64>,
-    data: &[u8],
     gradient: &[u8],
-    slots: [Option<&[u8]>; N],
-    data_out: &mut [u8],
-    mut slots_out: [&mut [u8]; N],
+    data: &mut [u8],
+    slots: [&mut [u8]; N],
 ) {
-    let starts = algorithm.slots().map(|slot| E::from_f64(slot.start));
-    match step {
-        Some(number) => {
-            let rule = algorithm.rule::<E>(number);
-            update_tensor(rule, starts, data, gradient, slots, data_out, &mut slots_out);
-        }
-        None => {
-            let subtract = |parameter: E, change: E, slots: [E; N]| (parameter - change, slots);
-            update_tensor(subtract, starts, data, gradient, slots, data_out, &mut slots_out);
-        }
+    fn subtract<E: Element, const N: usize>(parameter: E, change: E, slots: [E; N]) -> (E, [E; N]) {
+        (parameter - change, slots)
+    }
+    match (dtype, step) {
+        (Dtype::F32, Some(step)) => update(algorithm.rule::<f32>(step), gradient, data, slots),
+        (Dtype::F64, Some(step)) => update(algorithm.rule::<f64>(step), gradient, data, slots),
+        (Dtype::F32, None) => update(subtract::<f32, N>, gradient, data, slots),
+        (Dtype::F64, None) => update(subtract::<f64, N>, gradient, data, slots),
     }
 }
 
 /// Applies a rule to all elements, block by block.
-fn update_tensor<E: Element, const N: usize>(
+fn update<E: Element, const N: usize>(
     rule: impl Fn(E, E, [E; N]) -> (E, [E; N]),
-    starts: [E; N],
-    data: &[u8],
     gradient: &[u8],
-    slots: [Option<&[u8]>; N],
-    data_out: &mut [u8],
-    slots_out: &mut [&mut [u8]; N],
+    data: &mut [u8],
+    slots: [&mut [u8]; N],
 ) {
     let mut p = [E::ZERO; BLOCK_ELEMENTS];
     let mut g = [E::ZERO; BLOCK_ELEMENTS];
@@ -201,10 +207,7 @@ fn update_tensor<E: Element, const N: usize>(
         E::read(&data[bytes.clone()], &mut p[..count]);
         E::read(&gradient[bytes.clone()], &mut g[..count]);
         for slot in 0..N {
-            match slots[slot] {
-                Some(before) => E::read(&before[bytes.clone()], &mut s[slot][..count]),
-                None => s[slot] = [starts[slot]; BLOCK_ELEMENTS],
-            }
+            E::read(&slots[slot][bytes.clone()], &mut s[slot][..count]);
         }
         // Always process the whole block, whatever `count` is. The compiler vectorises loops of
         // fixed length over arrays.
@@ -215,9 +218,9 @@ fn update_tensor<E: Element, const N: usize>(
                 s[slot][i] = after[slot];
             }
         }
-        E::write(&p[..count], &mut data_out[bytes.clone()]);
+        E::write(&p[..count], &mut data[bytes.clone()]);
         for slot in 0..N {
-            E::write(&s[slot][..count], &mut slots_out[slot][bytes.clone()]);
+            E::write(&s[slot][..count], &mut slots[slot][bytes.clone()]);
         }
     });
 }

@@ -4,6 +4,7 @@ use std::ops::Deref;
 
 use raftgrid_proto::v1::SliceManifest;
 
+use super::hashes::has_hashes;
 use super::pieces::SliceError;
 use super::slicing::Slicing;
 use crate::validation::ValidationLimits;
@@ -22,16 +23,16 @@ impl CheckedManifest {
         // The pattern is exhaustive, so that a new field needs its check.
         let SliceManifest {
             tensors,
-            checksums,
+            hashes,
             norm,
-            total_bytes,
+            total_bytes: bytes,
             unknown_fields: _,
             cached_size: _,
         } = &manifest;
         let is_valid = tensors.len() == slicing.model().tensors().len()
-            && checksums.len() == slicing.count()
+            && has_hashes(hashes, slicing.count())
             && (0.0..=limits.norm_max.unwrap_or(f64::INFINITY)).contains(norm)
-            && *total_bytes <= limits.bytes_max;
+            && *bytes <= limits.bytes_max;
         if is_valid { Ok(Self(manifest)) } else { Err(SliceError::Manifest) }
     }
 }

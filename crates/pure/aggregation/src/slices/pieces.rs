@@ -20,22 +20,14 @@ pub enum SliceError {
     Silent,
     #[error("the manifest belongs to another model, or exceeds a limit")]
     Manifest,
-    #[error("the slice has another checksum than its manifest")]
-    Checksum,
+    #[error("the slice has another hash than its manifest")]
+    Hash,
     #[error("the slice has {found} pieces instead of {expected}")]
     Pieces { found: usize, expected: usize },
     #[error("piece {0} of the slice has the wrong encoding, length or scales")]
     Piece(usize),
     #[error("the slice has a value that is not finite")]
     NotFinite,
-}
-
-/// Returns the CRC-32C of everything in the slice.
-pub fn checksum(slice: &Slice) -> u32 {
-    slice.pieces.iter().fold(0, |sum, piece| {
-        let kind = [piece.encoding as u8, u8::from(piece.is_change)];
-        [&kind[..], &piece.values, &piece.scales].into_iter().fold(sum, crc32c::crc32c_append)
-    })
 }
 
 /// Returns a piece without values and scales.

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use raftgrid_proto::v1::{PieceEncoding, Slice, SlicePiece, SumSliceRequest};
 
-use super::pieces::{SliceError, check, checksum, empty_piece};
+use super::hashes::hash_of;
+use super::pieces::{SliceError, check, empty_piece};
 use super::slicing::Slicing;
 use crate::combine::{Combine, Combiner};
 use crate::contribution::clipping_factor;
@@ -29,13 +30,13 @@ pub enum SumError {
 
 /// What a sum must know about a gradient, beside its slice.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Summand {
+pub struct Summand<'a> {
     pub shard: u32,
     pub weight: f64,
     /// Of the whole gradient. Only clipping uses it.
     pub norm: f64,
-    /// The CRC-32C that the slice must have. `None` if it comes from a file of this machine.
-    pub checksum: Option<u32>,
+    /// The hash that the slice must have. `None` if it comes from a file of this machine.
+    pub hash: Option<&'a [u8]>,
 }
 
 /// Combines one slice of all gradients. It takes them one by one, in the order of their shards.
@@ -71,12 +72,12 @@ impl SliceSum {
     }
 
     /// Checks the slice of the next shard, and adds it.
-    pub fn add(&mut self, summand: Summand, slice: &Slice) -> Result<(), SumError> {
+    pub fn add(&mut self, summand: Summand<'_>, slice: &Slice) -> Result<(), SumError> {
         let refused = |cause| SumError::Input { shard: summand.shard, cause };
         let contribution = check(&self.layout, slice).map_err(refused)?;
-        let is_damaged = summand.checksum.is_some_and(|expected| checksum(slice) != expected);
+        let is_damaged = summand.hash.is_some_and(|expected| hash_of(slice) != expected);
         if is_damaged && !raftgrid_base::mutant::on("slice_not_verified") {
-            return Err(refused(SliceError::Checksum));
+            return Err(refused(SliceError::Hash));
         }
         for (agreement, piece) in self.agreements.iter_mut().zip(&slice.pieces) {
             agreement.add(piece.is_change, piece.encoding == PieceEncoding::PIECE_ZEROS);
@@ -118,8 +119,8 @@ pub fn sum_slice(
         let shard = input.shard;
         let slice =
             slice.as_ref().map_err(|cause| SumError::Input { shard, cause: cause.clone() })?;
-        let checksum = Some(input.checksum);
-        sum.add(Summand { shard, weight: input.weight, checksum, ..Summand::default() }, slice)?;
+        let hash = Some(input.get_hash());
+        sum.add(Summand { shard, weight: input.weight, hash, ..Summand::default() }, slice)?;
     }
     sum.finish(update_bits(request.update_bits).map_err(TrainError::from)?)
 }

@@ -81,7 +81,8 @@ fn the_file_of_an_update_has_its_bits_and_a_scale_for_each_block() {
             RoundRule::from_proto(&rounded(bits, sgd(1.0, 0.0, false, 0.0)), &Combine::new(), 0)
                 .expect("valid");
         let gradients = [(0, 1.0, gradient.as_slice())];
-        let update = sum_round((&model.as_slice(), None), &gradients, rule).expect("finite").update;
+        let inputs = raftgrid_aggregation::Inputs { model: &model.as_slice(), state: None };
+        let update = sum_round(inputs, &gradients, rule).expect("finite").update;
         assert!(
             (data_bytes..data_bytes + 1_000).contains(&update.len()),
             "{} bytes for {bits} bits",

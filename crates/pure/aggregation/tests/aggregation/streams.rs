@@ -5,14 +5,14 @@ use std::cell::Cell;
 
 use proptest::prelude::*;
 use raftgrid_aggregation::{
-    Aggregated, Aggregator, Bits, Contribution, Dtype, Layout, Outputs, RoundRule, Source,
-    SourceError, TensorFile, TrainError, ValidationLimits, apply_update, check_contribution,
+    Aggregated, Aggregator, Bits, Contribution, Dtype, Inputs, Layout, RoundRule, Source,
+    SourceError, TensorFile, TrainError, ValidationLimits, check_contribution,
     check_contribution_source, check_model, check_model_source, model_layout,
 };
 use raftgrid_proto::v1::{Combine as CombineMessage, Optimizer};
 
 use crate::common::spec;
-use crate::slices::{Results, sum_round};
+use crate::slices::sum_round;
 
 /// A small random number generator. It selects test cases and needs no statistical quality.
 pub(crate) struct Random(pub u64);
@@ -205,7 +205,6 @@ impl Source for Failing<'_> {
 }
 
 /// Aggregates in slices. The disk fails after `reads` reads. Returns the model and the state.
-/// Checks that the update gives the same model and state.
 fn streamed(
     model: &[u8],
     state: Option<&[u8]>,
@@ -215,27 +214,13 @@ fn streamed(
 ) -> Result<(Vec<u8>, Vec<u8>), TrainError> {
     let left = Cell::new(reads);
     let source = |bytes| Failing { bytes, left: &left };
-    let before = model;
-    let state_before = state;
     let model = source(model);
     let state = state.map(source);
     let files: Vec<_> =
         contributions.iter().map(|(shard, weight, file)| (*shard, *weight, source(file))).collect();
     let state = state.as_ref().map(|state| state as &dyn Source);
-    let Results { model: next_model, state: next_state, update } =
-        sum_round((&model, state), &files, rule)?;
-    let mut again = (Vec::new(), Vec::new());
-    let state = state_before.as_ref();
-    let outputs = Outputs { model: &mut again.0, state: &mut again.1 };
-    apply_update(
-        &before,
-        state.map(|it| it as &dyn Source),
-        &update.as_slice(),
-        &rule.optimizer,
-        outputs,
-    )?;
-    assert!(again.0 == next_model && again.1 == next_state, "the update gives other bytes");
-    Ok((next_model, next_state))
+    let results = sum_round(Inputs { model: &model, state }, &files, rule)?;
+    Ok((results.model, results.state))
 }
 
 proptest! {

@@ -360,7 +360,7 @@ impl View {
 
     fn apply_job(&mut self, sequence: u64, value: Option<&[u8]>) -> Result<Touched, RowsError> {
         match decode::<JobRow>(value)? {
-            Some(row) if row.get_job().phase.has_work_left() || row.open_tasks > 0 => {
+            Some(row) if !row.get_job().phase.is_over() || row.open_tasks > 0 => {
                 self.observe(row.get_job().revision);
                 self.job_ids.insert(row.get_job().job_id.clone(), sequence);
                 if is_driven(&row) {

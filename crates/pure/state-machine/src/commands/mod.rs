@@ -95,6 +95,7 @@ pub fn minimum_version(kind: &Kind) -> u64 {
         | Kind::reject_gradient(_)
         | Kind::withdraw_gradient(_)
         | Kind::commit_model(_)
+        | Kind::confirm_model(_)
         | Kind::seal_round(_)
         | Kind::archive_rounds(_)
         | Kind::extend_round(_)
@@ -180,6 +181,7 @@ fn handle(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
         Kind::reject_gradient(command) => training::gradients::reject(machine, command),
         Kind::withdraw_gradient(command) => training::offers::withdraw(machine, command),
         Kind::commit_model(command) => training::models::commit(machine, command),
+        Kind::confirm_model(command) => training::confirmations::confirm(machine, command),
         Kind::seal_round(command) => training::deadlines::seal(machine, command),
         Kind::extend_round(command) => training::deadlines::extend(machine, command),
         Kind::resume_job(command) => jobs::resumption::resume(machine, command),

@@ -122,6 +122,9 @@ fn model_id(rows: &dyn Rows, job_id: &str, version: &str) -> Result<Option<u64>,
     }
     let newest = parse_number(&job.model_artifact);
     match (version, parse_number(version)) {
+        ("latest", _) if job_row.has_diverged => {
+            model_id(rows, job_id, &job.model_version.saturating_sub(1).to_string())
+        }
         ("latest", _) => Ok(newest),
         (_, Some(version)) if version == job.model_version => Ok(newest),
         (_, Some(version)) => match read::kept_round(rows, job_row.sequence, version)? {
@@ -169,6 +172,7 @@ pub fn artifact_info(row: &ArtifactRow) -> ArtifactInfo {
         kind: row.kind.clone(),
         total_bytes: row.total_bytes,
         digest: row.digest.clone(),
+        blake3: row.blake3.clone(),
         holders: row.placement.clone(),
         derived: row.has_lineage(),
         state: state.to_owned(),

@@ -184,7 +184,7 @@ fn link(
     verified: &mut bool,
 ) -> Vec<u8> {
     let hash = round_inputs_hash(&RoundInputs::from_rows(job_row, round, contributions));
-    let next = chain_hash(&chain, &hash, &round.model_digest).to_vec();
+    let next = chain_hash(&chain, &hash, &round.update_digest).to_vec();
     *verified &= round.phase == RoundPhase::ROUND_COMMITTED
         && round.inputs_hash == hash
         && round.chain_hash == next;

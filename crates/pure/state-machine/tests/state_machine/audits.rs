@@ -72,21 +72,10 @@ impl Training {
     fn train_to(&mut self, rounds: u64) {
         for round in self.world.job(self.name).rounds_committed..rounds {
             (0..2).for_each(|shard| self.send(round, shard, &format!("g{round}.{shard}")));
-            let model = format!("m{round} of attempt {}", self.epoch);
-            let model_artifact = self.world.begin(self.name, "model", &model);
-            let optimizer_state_artifact = self.world.begin(self.name, "state", "state");
-            self.world.ok(Kind::commit_model(CommitModel {
-                job_id: self.name.into(),
-                version: round + 1,
-                model_digest: sha(&model),
-                model_artifact,
-                model_receipts: receipts(&model),
-                optimizer_state_digest: sha("state"),
-                optimizer_state_artifact,
-                optimizer_state_receipts: receipts("state"),
-                inputs_hash: self.world.inputs_hash(self.name, round),
-                ..CommitModel::default()
-            }));
+            let mut commit = self.world.next_model(self.name, round);
+            commit.update_digest = sha(&format!("u{round} of attempt {}", self.epoch));
+            commit.metrics_json.clear();
+            self.world.ok(Kind::commit_model(commit));
             if (round + 1) % ARCHIVE_EVERY_ROUNDS == 0 {
                 self.archive();
                 self.world.log.clear();
@@ -211,12 +200,12 @@ fn each_check_of_the_archive_fails_in_each_kind_of_job() {
     type Damage = fn(&mut LedgerRound);
     let damages: [(&str, Damage); 7] = [
         ("it is missing", |round| round.round += 1),
-        ("it begins with another model", |round| round.input_model_digest[0] ^= 1),
+        ("its hash is wrong", |round| round.model_blake3[0] ^= 1),
         ("a gradient is lost", |round| round.entries.truncate(1)),
         ("a shard is counted twice", |round| round.entries[1].shard = 0),
         ("a shard skips or repeats rows", |round| round.entries[1].mut_rows().first -= 1),
         ("its hash is wrong", |round| round.entries[1].digest[0] ^= 1),
-        ("its hash is wrong", |round| round.model_digest[0] ^= 1),
+        ("its hash is wrong", |round| round.update_digest[0] ^= 1),
     ];
     for history in HISTORIES {
         let training = Training::of(history);

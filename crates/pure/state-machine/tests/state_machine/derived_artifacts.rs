@@ -7,15 +7,6 @@ use raftgrid_state_machine::views;
 
 const JOB: &str = "digits";
 
-fn begin_derived(world: &mut World, kind: &str, text: &str) -> u64 {
-    let Kind::begin_artifact(begin) = begin(JOB, kind, "", text) else {
-        unreachable!("it begins an artifact")
-    };
-    world
-        .ok(Kind::begin_artifact(BeginArtifact { derived: true, placement: Vec::new(), ..begin }))
-        .number
-}
-
 fn part(artifact_id: u64, receipts: &[Receipt]) -> CommitArtifact {
     CommitArtifact { artifact_id, receipts: receipts.into(), ..CommitArtifact::default() }
 }
@@ -28,7 +19,7 @@ fn sealed(world: &mut World, round: u64, epoch: u64) -> CommitModel {
             Outcome::OK
         );
     }
-    let [update, model, state] = ["u", "m", "s"].map(|letter| format!("{letter}{}", round + 1));
+    let update = format!("u{}", round + 1);
     CommitModel {
         job_id: JOB.into(),
         version: round + 1,
@@ -36,10 +27,9 @@ fn sealed(world: &mut World, round: u64, epoch: u64) -> CommitModel {
             .map(|text| part(world.begin(JOB, "update", text), &receipts(text)))
             .to_vec()
             .into(),
-        model_artifact: begin_derived(world, "model", &model),
-        model_digest: sha(&model),
-        optimizer_state_artifact: begin_derived(world, "state", &state),
-        optimizer_state_digest: sha(&state),
+        update_digest: sha(&update),
+        model_artifact: world.begin_derived(JOB, "model", 2),
+        optimizer_state_artifact: world.begin_derived(JOB, "state", 2),
         inputs_hash: world.inputs_hash(JOB, round),
         ..CommitModel::default()
     }
@@ -51,9 +41,11 @@ fn train(world: &mut World, rounds: u64) -> (Vec<u64>, Vec<CommitModel>) {
         train.rounds = 100;
         train.retain_rounds = 2;
     });
+    world.leaves_models_derived = true;
     let commit = |round| {
         let commit = sealed(world, round, epochs[0]);
         world.ok(Kind::commit_model(commit.clone()));
+        world.ok(Kind::confirm_model(confirmation_of(&commit)));
         commit
     };
     let commits = (0..rounds).map(commit).collect();
@@ -70,15 +62,6 @@ fn has_update(world: &World, commit: &CommitModel) -> bool {
     first
 }
 
-fn store(artifact_id: u64, receipts: &[Receipt]) -> Kind {
-    Kind::recode_artifact(RecodeArtifact {
-        artifact_id,
-        generation: 64,
-        receipts: receipts.into(),
-        ..Default::default()
-    })
-}
-
 #[test]
 fn old_updates_stay_until_a_checkpoint_replaces_them() {
     let mut world = World::with_nodes();
@@ -86,9 +69,9 @@ fn old_updates_stay_until_a_checkpoint_replaces_them() {
     assert!(commits.iter().all(|commit| has_update(&world, commit)));
     // Small models are kept for long, and each needs its own update.
     for (version, commit) in (1..).zip(&commits[..3]) {
-        world.ok(store(commit.optimizer_state_artifact, &receipts(&format!("s{version}"))));
+        world.ok(store(commit.optimizer_state_artifact, &format!("s{version}")));
         assert!(has_update(&world, commit), "the model needs it");
-        world.ok(store(commit.model_artifact, &receipts(&format!("m{version}"))));
+        world.ok(store(commit.model_artifact, &model_text(JOB, version)));
         assert!(!has_update(&world, commit));
     }
     let states: Vec<bool> =
@@ -142,7 +125,6 @@ fn a_derived_model_is_committed_only_with_a_durable_update() {
         Kind::commit_model(CommitModel { update_parts: parts.into(), ..commit.clone() })
     };
     for wrong in [
-        with(&[]),
         with(&[first.clone(), first.clone()]),
         with(&[first.clone(), part(other, &second.receipts)]),
         with(&[first.clone(), part(second.artifact_id, &second.get_receipts()[..1])]),
@@ -150,6 +132,11 @@ fn a_derived_model_is_committed_only_with_a_durable_update() {
     ] {
         world.must(wrong, Outcome::PRECONDITION);
     }
+    world.must(with(&[]), Outcome::INVALID);
     world.ok(Kind::commit_model(commit.clone()));
-    world.must(store(commit.model_artifact, &[]), Outcome::PRECONDITION);
+    let Kind::recode_artifact(mut nowhere) = store(commit.model_artifact, "m1") else {
+        unreachable!("it recodes an artifact")
+    };
+    nowhere.receipts.clear();
+    world.must(Kind::recode_artifact(nowhere), Outcome::PRECONDITION);
 }

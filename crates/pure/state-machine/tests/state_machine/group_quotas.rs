@@ -98,7 +98,11 @@ fn training_finishes_its_round_and_pauses_at_the_quota() {
     world.must_send(state, Outcome::EXHAUSTED);
     world.ok_as(ANNA, begin("j", "gradient", "", "above any quota"));
 
-    world.whole_round("j", 0, epoch);
+    for shard in 0..2 {
+        world.gradient("j", 0, shard, 0, epoch, &format!("a large gradient of shard {shard}"));
+    }
+    let commit = world.next_model("j", 0);
+    world.ok(Kind::commit_model(commit));
     assert_eq!(world.job("j").phase, JobPhase::JOB_PAUSED);
     assert!(world.job("j").reason.contains("its quota of 3 bytes of artifacts"));
     world.ok(set_quota("a", |_| ()));

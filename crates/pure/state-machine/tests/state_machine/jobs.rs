@@ -165,6 +165,13 @@ fn a_job_with_an_initial_model_runs_at_once() {
         (JobPhase::JOB_RUNNING, true, sha("given"))
     );
     assert_eq!(world.round("tune", 0).phase, RoundPhase::ROUND_OPEN);
+    let first = CommitModel {
+        job_id: "tune".into(),
+        model_artifact: model,
+        model_digest: sha("given"),
+        ..CommitModel::default()
+    };
+    world.store_model(&first);
     let epoch = world.assign(&trainer("tune", 1), "node-a");
     for round in 0..3 {
         for shard in 0..2 {

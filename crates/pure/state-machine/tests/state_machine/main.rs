@@ -10,6 +10,7 @@ mod checkpoints;
 mod coded_artifacts;
 mod common;
 mod compute_hours;
+mod confirmations;
 mod curves;
 mod dags;
 mod data_rows;

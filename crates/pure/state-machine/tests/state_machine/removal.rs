@@ -203,13 +203,7 @@ fn old_models_are_deleted_if_they_are_large() {
         let reply = world.gradient(JOB, round, 0, 0, epochs[0], &format!("g{round}"));
         assert_eq!(reply.outcome, Outcome::OK, "{}", reply.message);
         let mut model = world.next_model(JOB, round);
-        let Kind::begin_artifact(mut large) =
-            begin(JOB, "model", "", &format!("{JOB} m{}", round + 1))
-        else {
-            unreachable!()
-        };
-        large.total_bytes = 600 << 20;
-        model.model_artifact = world.ok(Kind::begin_artifact(large)).number;
+        model.model_artifact = world.begin_derived(JOB, "model", 600 << 20);
         models.push(model.model_artifact);
         world.ok(Kind::commit_model(model));
     }

@@ -42,7 +42,7 @@ fn the_init_task_makes_the_first_model() {
         (by(&|c| c.mut_optimizer().algorithm = "magic".into()), Outcome::INVALID),
         (by(&|c| c.mut_optimizer().learning_rate = f64::NAN), Outcome::INVALID),
         (by(&|c| c.model_receipts.clear()), Outcome::PRECONDITION),
-        (by(&|c| c.version = 1), Outcome::PRECONDITION),
+        (by(&|c| c.version = 1), Outcome::INVALID),
     ];
     for (kind, outcome) in cases {
         world.must(kind, outcome);
@@ -53,7 +53,7 @@ fn the_init_task_makes_the_first_model() {
     assert_eq!((job.phase, job.has_model, job.model_version), (JobPhase::JOB_RUNNING, true, 0));
     let round = world.round(JOB, 0);
     assert_eq!(
-        (round.phase, round.model_artifact, round.input_model_digest),
+        (round.phase, round.model_artifact, round.model_id),
         (RoundPhase::ROUND_OPEN, model, sha("m0"))
     );
     world.must(by(&|_| ()), Outcome::EXISTING);
@@ -436,15 +436,14 @@ fn a_model_needs_a_closed_round_and_the_hash_of_its_ledger() {
     );
     let right = world.next_model(JOB, 0);
     type Change = fn(&mut CommitModel);
-    let cases: [(Change, Outcome); 8] = [
+    let cases: [(Change, Outcome); 7] = [
         (|c| c.inputs_hash[0] ^= 1, Outcome::MISMATCH),
         (|c| c.version = 2, Outcome::PRECONDITION),
         (|c| c.optimizer_state_artifact = 0, Outcome::NOT_FOUND),
         (|c| c.optimizer_state_artifact = c.model_artifact, Outcome::INVALID),
-        (|c| c.optimizer_state_digest = sha("x"), Outcome::PRECONDITION),
-        (|c| c.model_digest = sha("x"), Outcome::PRECONDITION),
-        (|c| c.optimizer_state_receipts.clear(), Outcome::PRECONDITION),
-        (|c| c.model_receipts.truncate(1), Outcome::PRECONDITION),
+        (|c| c.update_digest.clear(), Outcome::INVALID),
+        (|c| c.model_artifact = c.update_parts[0].artifact_id, Outcome::PRECONDITION),
+        (|c| c.update_parts[0].receipts.truncate(1), Outcome::PRECONDITION),
     ];
     for (change, outcome) in cases {
         let mut wrong = right.clone();
@@ -456,21 +455,18 @@ fn a_model_needs_a_closed_round_and_the_hash_of_its_ledger() {
     let job = world.job(JOB);
     assert_eq!(
         (job.model_version, job.rounds_committed, job.model_digest.clone()),
-        (1, 1, right.model_digest.clone())
+        (1, 1, sha(&model_text(JOB, 1)))
     );
     assert_eq!(job.metrics_json, right.metrics_json);
     let done = world.round(JOB, 0);
     let open = world.round(JOB, 1);
     assert_eq!((done.phase, open.phase), (RoundPhase::ROUND_COMMITTED, RoundPhase::ROUND_OPEN));
-    assert_eq!(
-        (open.input_model_digest, open.input_optimizer_state_digest),
-        (right.model_digest.clone(), right.optimizer_state_digest.clone())
-    );
+    assert_eq!((&open.model_id, open.model_blake3), (&done.chain_hash, model_blake3(JOB, 1)));
     assert_eq!(job.ledger_hash, done.chain_hash);
     assert!(done.committed_position > 0);
     world.must(Kind::commit_model(right.clone()), Outcome::EXISTING);
     let mut other = right;
-    other.model_digest = sha("other");
+    other.update_digest = sha("other");
     world.must(Kind::commit_model(other), Outcome::MISMATCH);
 }
 

@@ -12,7 +12,9 @@ use crate::failure::{Answer, Failure, invalid, not_found};
 use crate::serving::router::Router;
 use crate::serving::streams::{Incoming, Outgoing};
 use crate::shared::Core;
-use crate::transfers::chunks::{DownloadChunk, Received, UploadChunk, UploadHead, receive, send};
+use crate::transfers::chunks::{
+    DownloadChunk, Received, UploadChunk, UploadHead, digests_of, optional_digest, receive, send,
+};
 use crate::validation::validate;
 use crate::views;
 
@@ -37,6 +39,10 @@ impl UploadChunk for PutArtifactChunk {
                 return Err(invalid("job_id", "is only for the state of a shard"));
             }
         }
+        let blake3 = optional_digest("blake3", &self.blake3)?;
+        if blake3.is_some() && (self.job_id.is_empty() || !self.name.is_empty()) {
+            return Err(invalid("blake3", "is only for the state of a shard, without a name"));
+        }
         if self.get_keep() != 0 && !self.get_versioned() {
             return Err(invalid("keep", "requires `versioned`"));
         }
@@ -48,6 +54,7 @@ impl UploadChunk for PutArtifactChunk {
                 versioned: self.get_versioned(),
                 keep: self.get_keep(),
                 request_id: self.take_request_id(),
+                blake3,
             }),
             total_bytes: (self.get_total_bytes() > 0).then_some(self.get_total_bytes()),
             digest: self.take_digest(),
@@ -106,9 +113,11 @@ async fn get(
         let bytes = core.ports.bytes.clone();
         let open = move || {
             let download = bytes.open_artifact(&artifact)?;
+            let (digest, blake3) = digests_of(download.as_ref());
             let head = ArtifactChunk {
                 total_bytes: download.total_bytes(),
-                digest: download.digest().to_vec(),
+                digest,
+                blake3,
                 artifact_id: download.artifact_id().to_string(),
                 ..ArtifactChunk::default()
             };

@@ -280,14 +280,5 @@ async fn recompute_round(
     let bytes = core.ports.bytes.clone();
     let job_id = request.get_job_id().to_owned();
     let round = request.get_round();
-    let recomputed = core.data_pool.run(move || bytes.recompute(&job_id, round)).await??;
-    let mut response = RecomputeRoundResponse::new();
-    response.set_round(round);
-    response.set_node_id(recomputed.node_id);
-    response.set_contributions(recomputed.contributions);
-    response.set_model_digest(recomputed.model_digest.to_vec());
-    response.set_optimizer_state_digest(recomputed.optimizer_state_digest.to_vec());
-    response.set_ledger_model_digest(recomputed.ledger_model_digest);
-    response.set_ledger_optimizer_state_digest(recomputed.ledger_optimizer_state_digest);
-    Ok(response)
+    Ok(core.data_pool.run(move || bytes.recompute(&job_id, round)).await??)
 }

@@ -21,7 +21,9 @@ use crate::resources::resumable_uploads::Progress;
 use crate::serving::router::Router;
 use crate::serving::streams::{Incoming, Outgoing};
 use crate::shared::Core;
-use crate::transfers::chunks::{DownloadChunk, Received, UploadChunk, UploadHead, receive, send};
+use crate::transfers::chunks::{
+    DownloadChunk, Received, UploadChunk, UploadHead, digests_of, optional_digest, receive, send,
+};
 use crate::validation::validate;
 
 pub(crate) fn register(router: Router) -> Router {
@@ -39,11 +41,6 @@ pub(crate) fn register(router: Router) -> Router {
 /// Returns the field of the request, or the metadata if the field is empty.
 fn or_metadata(field: String, metadata: &str) -> String {
     if field.is_empty() { metadata.to_owned() } else { field }
-}
-
-fn offered_digest(field: &[u8]) -> Answer<Option<[u8; 32]>> {
-    let digest = (!field.is_empty()).then(|| field.try_into());
-    digest.transpose().map_err(|_| invalid("offered_digest", "a SHA-256 has 32 bytes"))
 }
 
 async fn get_model(
@@ -69,18 +66,9 @@ async fn get_model(
     };
     let bytes = core.ports.bytes.clone();
     let open = move || {
-        let OpenedModel { version, download, update } = bytes.open_model(&query)?;
-        let (optimizer, model) = update.unzip();
-        let model = model.unwrap_or_default();
-        let head = ModelChunk {
-            version,
-            total_bytes: download.total_bytes(),
-            digest: download.digest().to_vec(),
-            optimizer: optimizer.into(),
-            model_digest: model.sha256,
-            model_blake3: model.blake3,
-            ..ModelChunk::default()
-        };
+        let OpenedModel { head, download } = bytes.open_model(&query)?;
+        let (digest, blake3) = digests_of(download.as_ref());
+        let head = ModelChunk { total_bytes: download.total_bytes(), digest, blake3, ..head };
         Ok((download, head))
     };
     let mut numbers = 0..=i32::MAX;
@@ -131,6 +119,7 @@ impl UploadChunk for GradientChunk {
             sync_message: self.take_sync_message(),
             sketch: self.take_sketch(),
             skipped: self.skipped,
+            model_blake3: self.take_model_blake3(),
             ..GradientDescription::default()
         };
         let meta = GradientMeta {
@@ -141,7 +130,8 @@ impl UploadChunk for GradientChunk {
             task_id: or_metadata(self.take_task_id(), &context.task_id),
             lease_epoch: self.get_lease_epoch(),
             description,
-            offered_digest: offered_digest(self.get_offered_digest())?,
+            blake3: optional_digest("blake3", &self.blake3)?,
+            offered_digest: optional_digest("offered_digest", &self.offered_digest)?,
             holder: self.holder.take(),
         };
         Ok(UploadHead {
@@ -183,6 +173,7 @@ fn check_gradient_head(chunk: &GradientChunk) -> Answer<()> {
     validate::size("holder", chunk.get_holder().compute_size() as usize, SLICE_PORT_BYTES_MAX)?;
     validate::size("sync_message", chunk.sync_message.len(), SYNC_MESSAGE_BYTES_MAX)?;
     validate::size("sketch", chunk.get_sketch().len(), SKETCH_BYTES_MAX)?;
+    optional_digest("model_blake3", &chunk.model_blake3)?;
     Ok(())
 }
 
@@ -202,7 +193,7 @@ impl UploadChunk for InitModelChunk {
             optimizer: self.take_optimizer(),
             combine: self.combine.take(),
             pins_shards: self.pins_shards,
-            offered_digest: offered_digest(self.get_offered_digest())?,
+            offered_digest: optional_digest("offered_digest", &self.offered_digest)?,
             platform_fingerprint: self.take_platform_fingerprint(),
         };
         Ok(UploadHead {

@@ -7,7 +7,7 @@
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES};
 use std::sync::Arc;
 
-use raftgrid_replica::ports::{CallError, Caller, Download, Purpose, Uploaded};
+use raftgrid_replica::ports::{Algorithm, CallError, Caller, Download, Purpose, Uploaded};
 use raftgrid_rpc::chunk::{ChunkError, chunk_buffer};
 use sha2::{Digest, Sha256};
 
@@ -26,6 +26,32 @@ pub(crate) struct UploadHead {
     pub(crate) digest: Vec<u8>,
     /// Whether the chunks have offsets and checksums.
     pub(crate) checked: bool,
+}
+
+impl UploadHead {
+    fn has_digest(&self) -> bool {
+        let has_blake3 = match &self.purpose {
+            Purpose::Gradient(meta) => meta.blake3.is_some(),
+            Purpose::Artifact(meta) => meta.blake3.is_some(),
+            Purpose::InitModel(_) | Purpose::Value => false,
+        };
+        has_blake3 || !self.digest.is_empty()
+    }
+}
+
+/// Returns `None` for an empty field.
+pub(crate) fn optional_digest(name: &str, field: &[u8]) -> Answer<Option<[u8; 32]>> {
+    let digest = (!field.is_empty()).then(|| field.try_into());
+    digest.transpose().map_err(|_| invalid(name, "must have 32 bytes"))
+}
+
+/// Returns the SHA-256 and the BLAKE3 of a download. One of them is empty.
+pub(crate) fn digests_of(download: &dyn Download) -> (Vec<u8>, Vec<u8>) {
+    let digest = download.digest().to_vec();
+    match download.algorithm() {
+        Algorithm::Sha256 => (digest, Vec::new()),
+        Algorithm::Blake3 => (Vec::new(), digest),
+    }
 }
 
 /// A message of an upload.
@@ -76,7 +102,7 @@ pub(crate) async fn receive<C: UploadChunk>(
     let head = first.head(context)?;
     check_head(&head)?;
     // Without size and digest, two different uploads could have the same key.
-    let key = key.filter(|_| head.checked && head.total_bytes.is_some() && head.digest.len() == 32);
+    let key = key.filter(|_| head.checked && head.total_bytes.is_some() && head.has_digest());
     if let Some(key) = key.filter(|_| chunk.data.is_empty()) {
         match stream.next().await? {
             None => return Ok(Received::Progress(core.resumable_uploads.progress(&key))),
@@ -90,9 +116,8 @@ pub(crate) async fn receive<C: UploadChunk>(
     let total_bytes = head.total_bytes;
     // A broken stream can look like a complete one. Tensors have their own size, but artifacts
     // don't.
-    let end_is_unknown = matches!(head.purpose, Purpose::Artifact(_))
-        && total_bytes.is_none()
-        && head.digest.is_empty();
+    let end_is_unknown =
+        matches!(head.purpose, Purpose::Artifact(_)) && total_bytes.is_none() && !head.has_digest();
     let mut upload = match resumed {
         Some(upload) => upload,
         None => begin(core, context, head).await?,

@@ -207,7 +207,7 @@ function numbers(job, roundMs, failures) {
         ? [
             'Model',
             `v${number(job.modelVersion)}`,
-            ['SHA-256 ', code(shortDigest(job.modelDigest))],
+            job.modelDigest ? ['SHA-256 ', code(shortDigest(job.modelDigest))] : [],
           ]
         : ['Model', NONE],
     ]);

@@ -12,7 +12,9 @@ use grpcio::{Environment, Server};
 use parking_lot::{Condvar, Mutex};
 use raftgrid_base::BoxError;
 use raftgrid_peer_rpc::*;
-use raftgrid_proto::v1::{CommandBatch, CommandReply, ForwardRequest, ForwardResponse};
+use raftgrid_proto::v1::{
+    CommandBatch, CommandReply, ForwardRequest, ForwardResponse, RecomputeRoundResponse,
+};
 use raftgrid_raft_driver::{Message, NodeId, Snapshot, SnapshotMeta};
 use raftgrid_replica::ports::*;
 use raftgrid_rpc::tls::Tls;
@@ -318,7 +320,7 @@ impl DataPlane for Fragments {
     fn open_artifact(&self, _: &str) -> Result<Box<dyn Download>, CallError> {
         Err(CallError::Internal("not used by peers".to_owned()))
     }
-    fn recompute(&self, _: &str, _: u64) -> Result<Recomputed, CallError> {
+    fn recompute(&self, _: &str, _: u64) -> Result<RecomputeRoundResponse, CallError> {
         Err(CallError::Internal("not used by peers".to_owned()))
     }
 

@@ -156,7 +156,7 @@ impl Artifacts {
         let artifact_id = from.artifact_id;
         let number = from.number(COPY);
         Arc::new(move |holder, steps| {
-            let mut writer = files.create()?;
+            let mut writer = files.create()?.for_fragment(Some(&digest));
             peers.get_fragment(holder, artifact_id, number, &mut |data| {
                 steps.advance()?;
                 writer.write(data).map_err(CallError::from)
@@ -235,7 +235,7 @@ impl Download for ServedFragment {
 /// A fragment on this disk that is sent to a peer.
 pub(crate) struct LocalFragment {
     pub reader: FragmentReader,
-    /// The SHA-256 that the fragment must have.
+    /// The digest that the fragment must have.
     pub digest: [u8; 32],
 }
 

@@ -16,7 +16,7 @@ use raftgrid_proto::v1::ArtifactRow;
 use slog::{info, warn};
 
 use crate::artifacts::encode::stripes_error;
-use crate::artifacts::store::{ArtifactFiles, Artifacts, digest_of, hedge_delay};
+use crate::artifacts::store::{ArtifactFiles, Artifacts, algorithm_of, digest_of, hedge_delay};
 use crate::ports::{Attempt, CallError};
 
 /// Fragments as files, with their numbers.
@@ -54,7 +54,9 @@ impl Artifacts {
     }
 
     pub(super) fn cached(&self, row: &ArtifactRow) -> Option<FragmentReader> {
-        self.files.cache().get(row.artifact_id).filter(|reader| row.digest == reader.digest())
+        let known = row.file_digest();
+        let fits = |reader: &FragmentReader| known.is_empty() || known == reader.digest();
+        self.files.cache().get(row.artifact_id).filter(fits)
     }
 
     fn decode(
@@ -74,7 +76,7 @@ impl Artifacts {
                 layout,
                 &excluded.iter().copied().chain(suspect).collect(),
             )?;
-            let mut target = self.files.create()?;
+            let mut target = self.files.create()?.hashed_with(algorithm_of(row));
             match decode(layout, &sources, &mut target) {
                 Ok(()) => {
                     let used: Vec<usize> = sources.iter().map(|(number, _)| *number).collect();

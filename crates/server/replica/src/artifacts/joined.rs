@@ -1,6 +1,6 @@
 //! Reads several files as one, such as the parts of an update.
 
-use raftgrid_os::digest::Hasher;
+use raftgrid_os::digest::{Algorithm, Hasher};
 
 use crate::ports::{CallError, Download};
 
@@ -11,13 +11,17 @@ impl<D: Download> Download for Joined<D> {
         self.0.iter().map(D::total_bytes).sum()
     }
 
-    /// For several files, it is the SHA-256 of their digests.
+    /// For several files, it is the hash of their digests.
     fn digest(&self) -> [u8; 32] {
         match &self.0[..] {
             [only] => only.digest(),
-            parts => Hasher::sha256()
+            parts => Hasher::new(self.algorithm())
                 .digest_with(parts.iter().map(D::digest).collect::<Vec<_>>().as_flattened()),
         }
+    }
+
+    fn algorithm(&self) -> Algorithm {
+        self.0.first().map(D::algorithm).unwrap_or_default()
     }
 
     fn artifact_id(&self) -> u64 {

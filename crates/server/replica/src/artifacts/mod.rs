@@ -1,6 +1,5 @@
 //! Artifacts of a replica: how their bytes are encoded, stored, repaired, moved and deleted.
 
-pub(crate) mod checkpoints;
 pub(crate) mod copies;
 pub(crate) mod corrupt;
 pub(crate) mod decode;

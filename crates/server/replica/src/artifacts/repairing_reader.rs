@@ -10,8 +10,8 @@ use slog::warn;
 
 use crate::artifacts::copies::COPY;
 use crate::artifacts::joined::Joined;
-use crate::artifacts::store::{ArtifactFiles, Artifacts, coding_of};
-use crate::ports::{CallError, Download};
+use crate::artifacts::store::{ArtifactFiles, Artifacts, algorithm_of, coding_of};
+use crate::ports::{Algorithm, CallError, Download};
 
 /// A committed artifact that is being read. It must not serve peers: a replica that repairs a file
 /// requests it from them, and they must not request it back.
@@ -62,8 +62,7 @@ impl RepairingReader {
             self.reader = reader;
             return Ok(read);
         }
-        // The new file has the SHA-256 that is in the row, so the reader can continue in the
-        // middle.
+        // The new file has the same bytes, so the reader can continue in the middle.
         self.reader = self.artifacts.fetch(&self.row)?;
         self.reader
             .read_at(offset, buffer)
@@ -78,6 +77,10 @@ impl Download for RepairingReader {
 
     fn digest(&self) -> [u8; 32] {
         self.reader.digest()
+    }
+
+    fn algorithm(&self) -> Algorithm {
+        algorithm_of(&self.row)
     }
 
     fn artifact_id(&self) -> u64 {

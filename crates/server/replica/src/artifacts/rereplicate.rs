@@ -205,7 +205,7 @@ impl Rereplication {
     /// Encodes the artifact again, into files of a new generation. Readers use the old files until
     /// the change is committed. If a replica does not accept its fragment, the artifact is encoded
     /// over fewer replicas.
-    pub(super) fn recode(
+    pub(crate) fn recode(
         &self,
         row: &ArtifactRow,
         whole: FragmentReader,
@@ -252,6 +252,9 @@ impl Rereplication {
         recode.set_code_id(coding.code_id());
         recode.set_generation(generation);
         recode.set_receipts(receipts.into());
+        if row.has_lineage() {
+            recode.set_file_digest(whole.digest().to_vec());
+        }
         let recorded = self.propose(row, Command_oneof_kind::recode_artifact(recode))?;
         if recorded && !row.has_lineage() {
             info!(
@@ -327,8 +330,8 @@ pub(crate) fn shortage(row: &ArtifactRow, staying: &[u64]) -> Result<Option<Shor
     choose_coding(row, staying.len(), failures).map(|new| Some(Shortage::Code(new)))
 }
 
-/// Returns a generation above `current` that no other leader uses. A leader encodes one artifact at
-/// a time. Returns `None` if this term has no number left.
+/// Returns a generation above `current` that no other term uses. Within a term, one replica at a
+/// time encodes an artifact. Returns `None` if this term has no number left.
 fn next_generation(current: u64, term: u64) -> Option<u64> {
     let first = term.checked_mul(1 << GENERATION_BITS_PER_TERM)?;
     let next = first.max(current + 1);

@@ -4,10 +4,10 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use raftgrid_aggregation::{Sink, Source, SourceError, ValidationError};
+use raftgrid_aggregation::{Sink, Source, SourceError, TrainError, ValidationError};
 use raftgrid_base::panics::contain;
 use raftgrid_fragments::{FragmentReader, FragmentStore, FragmentWriter};
-use raftgrid_os::digest::Hasher;
+use raftgrid_os::digest::{Algorithm, Hasher};
 
 use crate::artifacts::joined::Joined;
 use crate::artifacts::repairing_reader::RepairingReader;
@@ -17,6 +17,11 @@ use crate::ports::{CallError, Download};
 /// Returns the error of this crate that caused an error of the crate `aggregation`.
 pub(crate) fn call_error(error: &SourceError) -> CallError {
     error.cause::<CallError>().cloned().unwrap_or_else(|| CallError::Internal(error.to_string()))
+}
+
+/// Returns `Invalid`, unless bytes could not be read or written.
+pub(crate) fn train_error(error: TrainError) -> CallError {
+    error.source_error().map_or_else(|| CallError::Invalid(error.to_string()), call_error)
 }
 
 /// Why a user's tensors are refused.
@@ -124,13 +129,12 @@ pub(crate) struct FinishedFile {
 }
 
 impl FinishedFile {
-    pub(crate) fn of(files: FragmentStore, data: &[u8]) -> Result<Self, CallError> {
-        let mut output = OutputFile::new(files);
-        output
-            .begin(data.len() as u64)
-            .and_then(|()| output.write_at(0, data))
-            .map_err(|error| call_error(&error))?;
-        output.finish()
+    /// Its digest is a SHA-256.
+    pub(crate) fn of(files: &FragmentStore, data: &[u8]) -> Result<Self, CallError> {
+        let mut writer = files.create()?;
+        writer.write(data)?;
+        let digest = writer.finish(Some(data.len() as u64), None)?;
+        Ok(Self { writer, digest })
     }
 
     pub(crate) fn spooled(&self) -> Result<SpooledFile, CallError> {
@@ -141,13 +145,14 @@ impl FinishedFile {
 /// A result of an aggregation. The file is created when its length is known.
 pub(crate) struct OutputFile {
     files: FragmentStore,
+    algorithm: Algorithm,
     /// The file and its length.
     begun: Option<(FragmentWriter, u64)>,
 }
 
 impl OutputFile {
-    pub(crate) fn new(files: FragmentStore) -> Self {
-        Self { files, begun: None }
+    pub(crate) fn new(files: FragmentStore, algorithm: Algorithm) -> Self {
+        Self { files, algorithm, begun: None }
     }
 
     /// Fails if the file was never begun, or does not have the length that was announced.
@@ -166,7 +171,7 @@ impl Sink for OutputFile {
     fn begin(&mut self, total_bytes: u64) -> Result<(), SourceError> {
         let begun =
             self.files.create().map_err(|error| SourceError::new(CallError::from(error)))?;
-        self.begun = Some((begun, total_bytes));
+        self.begun = Some((begun.hashed_with(self.algorithm), total_bytes));
         Ok(())
     }
 
@@ -197,7 +202,7 @@ impl Sink for HashedSink<'_> {
 mod tests {
 
     use raftgrid_aggregation::{
-        Dtype, Layout, Outputs, RoundRule, TensorSpec, aggregate, apply_update,
+        Dtype, Inputs, Layout, Outputs, RoundRule, TensorSpec, aggregate, apply_update,
     };
     use raftgrid_fragments::FragmentStore;
     use raftgrid_proto::v1::{Combine, Optimizer};
@@ -269,11 +274,13 @@ mod tests {
                 aggregate(&model, state.as_deref(), [(1.0, update.as_slice())], &optimizer)
                     .unwrap();
             let state_file = state.as_deref().map(|it| spooled(&store, it));
-            let mut next_model = OutputFile::new(store.clone());
-            let mut next_state = OutputFile::new(store.clone());
+            let mut next_model = OutputFile::new(store.clone(), Algorithm::Sha256);
+            let mut next_state = OutputFile::new(store.clone(), Algorithm::Sha256);
             apply_update(
-                &spooled(&store, &model),
-                state_file.as_ref().map(|file| file as &dyn Source),
+                Inputs {
+                    model: &spooled(&store, &model),
+                    state: state_file.as_ref().map(|file| file as &dyn Source),
+                },
                 &spooled(&store, &update),
                 &rule.optimizer,
                 Outputs { model: &mut next_model, state: &mut next_state },

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use raftgrid_fragments::coding::{CODE_PLAIN_COPIES, Coding};
 use raftgrid_fragments::{FragmentReader, FragmentStore, file_number};
 use raftgrid_os::clock::Clock;
+use raftgrid_os::digest::Algorithm;
 use raftgrid_proto::v1::{
     ArtifactRow, ArtifactState, BeginArtifact, Command, Command_oneof_kind, CommandProof,
     DeleteArtifact, Outcome, Receipt,
@@ -95,6 +96,8 @@ pub(crate) struct Description {
     pub name: String,
     /// "bundle", "model", "state", "gradient", "update", "checkpoint", "file" or "value".
     pub kind: String,
+    /// Of its digest.
+    pub algorithm: Algorithm,
     /// Job that the artifact belongs to. May be empty.
     pub job_id: String,
     /// User or service that pays for the bytes.
@@ -161,7 +164,7 @@ impl Artifacts {
         let _ = self.proposals.propose_one(command);
     }
 
-    /// Without a `placement`, the artifact is a derived one. Blocks.
+    /// Begins an artifact that gets files. Blocks.
     pub(crate) fn begin(
         &self,
         description: &Description,
@@ -171,14 +174,37 @@ impl Artifacts {
         coding: Coding,
     ) -> Result<BeginOutcome, CallError> {
         let mut begin = BeginArtifact::new();
+        match description.algorithm {
+            Algorithm::Sha256 => begin.set_digest(digest.to_vec()),
+            Algorithm::Blake3 => begin.set_blake3(digest.to_vec()),
+        }
+        begin.set_placement(placement.to_vec());
+        begin.set_code_id(coding.code_id());
+        self.propose_begin(description, total_bytes, begin)
+    }
+
+    /// Begins a model or state that has neither files nor a digest, and returns its id. Blocks.
+    pub(crate) fn begin_derived(
+        &self,
+        description: &Description,
+        total_bytes: u64,
+    ) -> Result<u64, CallError> {
+        let begin = BeginArtifact { derived: true, ..BeginArtifact::default() };
+        let (BeginOutcome::New(artifact_id) | BeginOutcome::Committed(artifact_id)) =
+            self.propose_begin(description, total_bytes, begin)?;
+        Ok(artifact_id)
+    }
+
+    fn propose_begin(
+        &self,
+        description: &Description,
+        total_bytes: u64,
+        mut begin: BeginArtifact,
+    ) -> Result<BeginOutcome, CallError> {
         begin.set_name(description.name.clone());
         begin.set_kind(description.kind.clone());
         begin.set_job_id(description.job_id.clone());
         begin.set_total_bytes(total_bytes);
-        begin.set_digest(digest.to_vec());
-        begin.set_placement(placement.to_vec());
-        begin.set_derived(placement.is_empty());
-        begin.set_code_id(coding.code_id());
         let (rows, _) = self.views.view();
         let cluster_time = views::meta(rows.as_ref())?.cluster_time_ms;
         begin.set_expires_ms(expires_ms(
@@ -298,10 +324,15 @@ impl Artifacts {
 }
 
 pub(crate) fn digest_of(row: &ArtifactRow) -> Result<[u8; 32], CallError> {
-    let digest = row.digest.as_slice().try_into();
+    let digest = row.file_digest().try_into();
     digest.map_err(|_| {
-        CallError::Internal(format!("artifact {} has no SHA-256 in its row", row.artifact_id))
+        CallError::Internal(format!("artifact {} has no digest in its row", row.artifact_id))
     })
+}
+
+/// Returns which hash the files of the artifact have.
+pub(crate) fn algorithm_of(row: &ArtifactRow) -> Algorithm {
+    if row.is_hashed_with_blake3() { Algorithm::Blake3 } else { Algorithm::Sha256 }
 }
 
 /// Returns the erasure code of the artifact, or `None` for plain copies.

@@ -33,7 +33,6 @@ use raftgrid_raft_driver::{PeerVersions, RaftHandle, Role};
 use raftgrid_state_machine::{Rows, precondition, views};
 use slog::{Logger, info, warn};
 
-use crate::artifacts::checkpoints::Checkpoints;
 use crate::leader::inbox::{Event, LeaderInbox};
 use crate::leader::questions::{Question, Questions};
 use crate::log::change_feed::{ChangeFeed, Cursor, Since};
@@ -63,7 +62,6 @@ pub(crate) struct LeaderContext {
     pub change_feed: ChangeFeed,
     pub proposals: Arc<Proposals>,
     pub aggregator: Arc<RoundAggregator>,
-    pub checkpoints: Checkpoints,
     pub archiver: Archiver,
     pub clock: Arc<dyn Clock>,
     pub versions: PeerVersions,
@@ -574,8 +572,8 @@ impl ControlLoop {
                 }
             }
             Action::Archive { job_sequence } => self.context.archiver.start(job_sequence),
-            Action::Checkpoint { model_artifact } => {
-                self.context.checkpoints.start_if_due(model_artifact)
+            Action::Checkpoint { job_id, model_artifact } => {
+                self.context.aggregator.checkpoints.start_if_due(job_id, model_artifact)
             }
             Action::AnswerHeartbeat { ticket, answer } => {
                 if let Some(done) = self.heartbeats.remove(&ticket) {

@@ -12,7 +12,6 @@ use raftgrid_proto::v1::{
 use raftgrid_raft_driver::testing::{MemoryDisk, MemoryLog, MemoryMachine};
 use raftgrid_raft_driver::{RaftHandle, Role, SteppedRunner};
 
-use crate::artifacts::checkpoints::Checkpoints;
 use crate::leader::control_loop::{ControlLoop, LeaderContext};
 use crate::leader::inbox::{LeaderInbox, inbox};
 use crate::log::change_feed::ChangeFeed;
@@ -21,6 +20,7 @@ use crate::test_fixture::{FixedRows, NoGroup, TestFixture, logger, proposals};
 use crate::timer::Timer;
 use crate::training::aggregate::{RoundAggregator, SumPools};
 use crate::training::archiver::Archiver;
+use crate::training::checkpoints::Checkpoints;
 use crate::training::models::Models;
 
 const CLIENT_INBOX: usize = 8;
@@ -93,12 +93,12 @@ fn control_loop(handle: &RaftHandle, rows: FixedRows) -> (LeaderInbox, ControlLo
         versions: proposals.versions.clone(),
         proposals,
         archiver: Archiver { artifacts: artifacts.clone(), pool: pool.clone() },
-        checkpoints: Checkpoints { artifacts: artifacts.clone(), pool: pool.clone() },
         aggregator: Arc::new(RoundAggregator::new(
-            artifacts,
+            artifacts.clone(),
             models,
             Arc::new(crate::test_fixture::NoWorkers),
-            SumPools { stored: pool.clone(), updates: pool.clone(), sliced: pool },
+            SumPools { stored: pool.clone(), updates: pool.clone(), sliced: pool.clone() },
+            Checkpoints::new(artifacts, pool),
             logger(),
         )),
         clock,

@@ -15,7 +15,6 @@ use raftgrid_state_machine::views;
 use raftgrid_store::{Booted, Disk, RaftLog, StateTables};
 use slog::Logger;
 
-use crate::artifacts::checkpoints::Checkpoints;
 use crate::artifacts::corrupt::CorruptFiles;
 use crate::artifacts::decode_locks::DecodeLocks;
 use crate::artifacts::gc::{ArtifactGc, GcLoop};
@@ -29,8 +28,9 @@ use crate::leader::inbox::{Event, LeaderInbox, inbox};
 use crate::leader::shard_polls::ShardPolls;
 use crate::leader::task_polls::TaskPolls;
 use crate::limits::{
-    AGGREGATE_THREADS, FORWARD_THREADS, MEMBER_CHANGE_THREADS, MEMBER_CHANGES_WAITING_MAX,
-    POOL_WAITING_MAX, SLICED_SUMS_MAX, SNAPSHOTS_WAITING_MAX, UPLOAD_THREADS,
+    AGGREGATE_THREADS, CHECKPOINT_THREADS, FORWARD_THREADS, MEMBER_CHANGE_THREADS,
+    MEMBER_CHANGES_WAITING_MAX, POOL_WAITING_MAX, SLICED_SUMS_MAX, SNAPSHOTS_WAITING_MAX,
+    UPLOAD_THREADS,
 };
 use crate::log::change_feed::ChangeFeed;
 use crate::log::cluster_time::ClusterTime;
@@ -52,6 +52,7 @@ use crate::server::row_counts::RowCounts;
 use crate::timer::Timer;
 use crate::training::aggregate::{RoundAggregator, SumPools};
 use crate::training::archiver::Archiver;
+use crate::training::checkpoints::Checkpoints;
 use crate::training::models::Models;
 use crate::training::uploads::Uploads;
 
@@ -315,11 +316,14 @@ impl Parts {
             updates: pool("updates", AGGREGATE_THREADS),
             sliced: pool("sliced", SLICED_SUMS_MAX),
         };
+        let checkpoints =
+            Checkpoints::new(artifacts.clone(), pool("checkpoint", CHECKPOINT_THREADS));
         Arc::new(RoundAggregator::new(
             artifacts.clone(),
             models.clone(),
             self.workers.clone(),
             aggregate_pools,
+            checkpoints,
             self.logger.clone(),
         ))
     }
@@ -345,10 +349,6 @@ impl Parts {
             archiver: Archiver {
                 artifacts: artifacts.clone(),
                 pool: executor.blocking_pool("archive", 1, POOL_WAITING_MAX),
-            },
-            checkpoints: Checkpoints {
-                artifacts: artifacts.clone(),
-                pool: executor.blocking_pool("checkpoint", 1, POOL_WAITING_MAX),
             },
             clock: self.clock.clone(),
             versions: self.versions.clone(),

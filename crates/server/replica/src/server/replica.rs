@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use raftgrid_proto::v1::{
     Command, Command_oneof_kind, CommandReply, ExplainTaskResponse, HeartbeatRequest,
     HeartbeatResponse, MemberRow, NextShardsRequest, NextShardsResponse, PollTaskRequest,
-    PollTaskResponse, PutMember,
+    PollTaskResponse, PutMember, RecomputeRoundResponse,
 };
 use raftgrid_raft_driver::{PeerVersions, RaftHandle, Runner};
 use raftgrid_state_machine::watched::Watched;
@@ -35,7 +35,7 @@ use crate::log::reads;
 use crate::log::views::Views;
 use crate::ports::{
     CallError, Callback, Caller, CancelWait, Commands, DataPlane, Download, FragmentSink,
-    Freshness, KvLeaseTime, Leader, ModelQuery, OpenedModel, Purpose, ReadView, Reads, Recomputed,
+    Freshness, KvLeaseTime, Leader, ModelQuery, OpenedModel, Purpose, ReadView, Reads,
     SnapshotDownload, Upload, WakeCallback,
 };
 use crate::server::backup::OpenSnapshot;
@@ -340,7 +340,7 @@ impl DataPlane for Replica {
         self.change_feed.note_read();
         let model = self.models.open(query)?;
         if query.lease_epoch == 0 && query.may_train {
-            self.shard_polls.remember_model(query, model.version)?;
+            self.shard_polls.remember_model(query, model.head.version)?;
         }
         Ok(model)
     }
@@ -362,8 +362,12 @@ impl DataPlane for Replica {
         self.artifacts.abandon(artifact_id);
     }
 
-    fn recompute(&self, job_id: &str, round: u64) -> Result<Recomputed, CallError> {
+    fn recompute(&self, job_id: &str, round: u64) -> Result<RecomputeRoundResponse, CallError> {
         self.aggregator.recompute(job_id, round)
+    }
+
+    fn start_checkpoint(&self, job_id: &str, model_artifact: u64) {
+        self.aggregator.checkpoints.start(job_id.to_owned(), model_artifact);
     }
 
     fn fragment_sink(

@@ -1,38 +1,38 @@
-//! Sums a sealed round and makes the next model.
+//! Sums a sealed round, and stores its update.
 //!
 //! `sliced_sum` provides the update slice by slice, so memory does not grow with the model. The
-//! aggregator writes the update, the next model and the next state to files. It makes the update
-//! durable, from which the other two can be derived, and returns the command that commits them. The
-//! result has the same bytes on every replica, so a new leader can repeat the sum.
+//! aggregator makes the update durable, and returns the command that commits it. It doesn't apply
+//! the update: the next model and state are derived artifacts (decision 0088). The update has the
+//! same bytes on every replica, so a new leader can repeat the sum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use raftgrid_aggregation::slices::{
-    Check, RoundBackoff, SliceClient, Slicing, UpdateFile, apply_slices,
-};
-use raftgrid_aggregation::{Outputs, RoundRule, Source, SourceError, TrainError};
+use raftgrid_aggregation::RoundRule;
+use raftgrid_aggregation::slices::{RoundBackoff, SliceClient, Slicing};
 use raftgrid_base::panics::contain;
 use raftgrid_controllers::AggregateError;
 use raftgrid_crashpoint::{Point, reach};
-use raftgrid_os::digest::Hasher;
+use raftgrid_os::digest::Algorithm;
 use raftgrid_os::pool::Pool;
 use raftgrid_proto::v1::{
-    CommitModel, ContributionRow, JobRow, Lineage, RoundPhase, RoundRow, UpdateSlices,
+    CommitModel, ContributionRow, JobRow, RecomputeRoundResponse, RoundPhase, RoundRow,
 };
 use raftgrid_state_machine::{
-    RoundInputs, RoundPolicy, Rows, UPDATE_KIND, round_inputs_hash, views,
+    RoundInputs, Rows, UPDATE_KIND, known_model, round_inputs_hash, views,
 };
 use slog::{Logger, warn};
 
-use crate::artifacts::sources::{ArtifactSource, FinishedFile, HashedSink, OutputFile, call_error};
+use crate::artifacts::sources::{OutputFile, train_error};
 use crate::artifacts::store::{Artifacts, Description};
 use crate::limits::{CHAINED_UPDATES_MAX, SLICED_SUMS_MAX};
-use crate::ports::{CallError, Recomputed};
+use crate::ports::CallError;
+use crate::training::checkpoints::Checkpoints;
 use crate::training::models::Models;
 use crate::training::sliced_sum::{SealedRound, SlicedSum};
 use crate::training::update_parts::UpdateParts;
+use crate::training::{confirmation, recompute};
 
 /// Called once with the result of a sum.
 pub(crate) type SumCallback = Box<dyn FnOnce(Result<Box<CommitModel>, AggregateError>) + Send>;
@@ -55,20 +55,42 @@ pub(crate) struct RoundAggregator {
     /// By job sequence: when its workers may be the aggregators again, after they have failed.
     backoffs: Mutex<BTreeMap<u64, RoundBackoff>>,
     pub pools: SumPools,
+    pub checkpoints: Checkpoints,
     logger: Logger,
 }
 
-/// Results of a round. Their files are not committed yet.
-struct RoundOutput {
-    model: FinishedFile,
-    model_blake3: [u8; 32],
-    state: FinishedFile,
-    update: UpdateParts,
-    /// Of the inputs that were summed. The state machine compares it with the ledger.
-    inputs_hash: [u8; 32],
-    /// Where workers find the slices of the update, if they have summed all.
-    slices: Option<UpdateSlices>,
-    sum_ms: u64,
+/// The rows that decide the result of a round.
+struct RoundRows {
+    job: JobRow,
+    round: RoundRow,
+    /// The accepted contributions, sorted by shard.
+    ledger: Vec<ContributionRow>,
+}
+
+impl RoundRows {
+    fn read(rows: &dyn Rows, job_id: &str, number: u64) -> Result<Self, CallError> {
+        let missing =
+            || CallError::NotFound(format!("round {number} of job {job_id} does not exist"));
+        let job = views::job_row(rows, job_id)?.ok_or_else(missing)?;
+        let round = views::round_of(rows, job.sequence, number)?.ok_or_else(missing)?;
+        let mut ledger = views::contributions(rows, job_id, number)?;
+        ledger.retain(|row| !row.digest.is_empty());
+        Ok(Self { job, round, ledger })
+    }
+
+    /// `summands` are the contributions that have a weight.
+    fn sealed<'a>(&'a self, summands: &'a [ContributionRow]) -> Result<SealedRound<'a>, CallError> {
+        let job = self.job.get_job();
+        let rule = RoundRule::from_proto(job.get_optimizer(), job.get_combine(), self.round.round);
+        let inputs = RoundInputs::from_rows(&self.job, &self.round, &self.ledger);
+        Ok(SealedRound {
+            job: &self.job,
+            row: &self.round,
+            ledger: summands,
+            rule: rule.map_err(train_error)?,
+            inputs_hash: round_inputs_hash(&inputs),
+        })
+    }
 }
 
 impl RoundAggregator {
@@ -77,6 +99,7 @@ impl RoundAggregator {
         models: Arc<Models>,
         workers: Arc<dyn SliceClient>,
         pools: SumPools,
+        checkpoints: Checkpoints,
         logger: Logger,
     ) -> Self {
         Self {
@@ -86,6 +109,7 @@ impl RoundAggregator {
             running: Mutex::default(),
             backoffs: Mutex::default(),
             pools,
+            checkpoints,
             logger,
         }
     }
@@ -124,173 +148,141 @@ impl RoundAggregator {
         if has_holders { &self.pools.sliced } else { &self.pools.stored }
     }
 
-    fn sum(&self, job_id: &str, round: u64) -> Result<CommitModel, CallError> {
-        let (job, sealed, ledger) =
-            round_rows(self.artifacts.views.view().0.as_ref(), job_id, round)?;
-        if sealed.phase != RoundPhase::ROUND_SEALED {
+    fn rows(&self, job_id: &str, round: u64) -> Result<RoundRows, CallError> {
+        RoundRows::read(self.artifacts.views.view().0.as_ref(), job_id, round)
+    }
+
+    /// Returns the rows of a sealed round once its model is known. Blocks.
+    fn rows_to_sum(&self, job_id: &str, round: u64) -> Result<RoundRows, CallError> {
+        let mut rows = self.rows(job_id, round)?;
+        if known_model(&rows.round, &rows.ledger).is_none() {
+            // This withdraws the gradients of any other model.
+            confirmation::confirm_round(&self.artifacts, &rows.job, round)?;
+            rows = self.rows(job_id, round)?;
+        }
+        if rows.round.phase != RoundPhase::ROUND_SEALED {
             return Err(CallError::Unavailable(format!("round {round} is no longer sealed")));
         }
-        UpdateParts::delete_leftovers(&self.artifacts, &job, &sealed)?;
-        self.drop_decoded_inputs_before(&job, round);
+        Ok(rows)
+    }
+
+    fn sum(&self, job_id: &str, round: u64) -> Result<CommitModel, CallError> {
+        let rows = self.rows_to_sum(job_id, round)?;
+        let model_artifact = rows.round.model_artifact;
+        if self.artifacts.chain_of(model_artifact)?.updates >= CHAINED_UPDATES_MAX {
+            self.checkpoints.store(model_artifact)?;
+        }
+        UpdateParts::delete_leftovers(&self.artifacts, &rows.job, &rows.round)?;
+        self.drop_decoded_gradients_before(job_id, round);
         reach(Point::RoundBeforeSum);
-        let mut output = self.compute(&job, &sealed, &ledger)?;
-        reach(Point::RoundSummed);
-        if let Some(slices) = output.slices.take() {
-            self.models.keep_slices(&job, slices);
-        }
-        self.commit(&job, &sealed, &ledger, output)
-    }
-
-    /// Removes the decoded inputs of the round before `next` from the cache, so that new files can
-    /// reuse their space. A later reader decodes them again.
-    fn drop_decoded_inputs_before(&self, job: &JobRow, next: u64) {
-        // Round 0 has no previous round, and old rounds are no longer kept.
-        let Some(previous) = next.checked_sub(1) else { return };
-        let (rows, _) = self.artifacts.views.view();
-        let Ok((_, round, ledger)) = round_rows(rows.as_ref(), &job.get_job().job_id, previous)
-        else {
-            return;
-        };
-        let cache = self.artifacts.files.cache();
-        ledger.iter().for_each(|row| cache.forget(row.artifact_id));
-        cache.forget(round.optimizer_state_artifact);
-        cache.forget(round.model_artifact);
-        round.update_parts.iter().for_each(|part| cache.forget(*part));
-    }
-
-    /// Sums a committed round again and returns the digests, together with those in the ledger. The
-    /// results are not stored. If workers have held gradients, it only applies the update again.
-    /// Fails if the round is not committed or its gradients are no longer kept.
-    pub(crate) fn recompute(&self, job_id: &str, round: u64) -> Result<Recomputed, CallError> {
-        let (rows, _) = self.artifacts.views.view();
-        let (job, row, ledger) = round_rows(rows.as_ref(), job_id, round)?;
-        if row.phase != RoundPhase::ROUND_COMMITTED {
-            return Err(CallError::Precondition(format!(
-                "round {round} of job {job_id} is not committed"
-            )));
-        }
-        if round < job.retained_from_round {
-            let from = job.retained_from_round;
-            return Err(CallError::Precondition(format!(
-                "job {job_id} keeps only the gradients from round {from} on"
-            )));
-        }
-        let next = views::round_of(rows.as_ref(), job.sequence, round + 1)?;
-        drop(rows);
-        // The input of the next round is the result of this one. After the last round, the job's
-        // row has it.
-        let ledger_optimizer_state_digest = next.map_or_else(
-            || job.optimizer_state_digest.clone(),
-            |next| next.input_optimizer_state_digest,
-        );
-        let (model, state, contributions) = if ledger.iter().all(|row| row.artifact_id != 0) {
-            let output = self.compute(&job, &row, &ledger)?;
-            (output.model, output.state, ledger.len())
-        } else {
-            let model = row.model_artifact;
-            let state = row.optimizer_state_artifact;
-            let update_parts = row.update_parts;
-            let optimizer = job.get_job().optimizer.clone();
-            let results = self.artifacts.derive(&Lineage {
-                model,
-                state,
-                update_parts,
-                optimizer,
-                round,
-                ..Lineage::default()
-            })?;
-            (results.model, results.state, 0)
-        };
-        Ok(Recomputed {
-            node_id: self.artifacts.node,
-            contributions: u32::try_from(contributions).unwrap_or(u32::MAX),
-            model_digest: model.digest,
-            optimizer_state_digest: state.digest,
-            ledger_model_digest: row.model_digest,
-            ledger_optimizer_state_digest,
-        })
-    }
-
-    /// Sums the gradients, and applies the optimizer. Blocks.
-    fn compute(
-        &self,
-        job: &JobRow,
-        sealed: &RoundRow,
-        ledger: &[ContributionRow],
-    ) -> Result<RoundOutput, CallError> {
         let started_ms = self.artifacts.clock.monotonic_ms();
-        let round = SealedRound {
-            job,
-            row: sealed,
-            ledger: &summands(ledger)?,
-            rule: round_rule(job, sealed.round).map_err(failed)?,
-            inputs_hash: round_inputs_hash(&RoundInputs::from_rows(job, sealed, ledger)),
-        };
-        let model = ArtifactSource::open(&self.artifacts, sealed.model_artifact)?;
-        let state = match sealed.optimizer_state_artifact {
-            0 => None,
-            artifact_id => Some(ArtifactSource::open(&self.artifacts, artifact_id)?),
-        };
-        let mut update = self.empty_update(round, model.total_bytes())?;
-        let mut next_model = self.output_file();
-        let mut next_state = self.output_file();
-        let mut hashed = HashedSink { sink: &mut next_model, hasher: Hasher::blake3() };
-        let outputs = Outputs { model: &mut hashed, state: &mut next_state };
-        let before = (&model as &dyn Source, state.as_ref().map(|state| state as &dyn Source));
-        let slices = self.sum_in_slices(round, before, outputs, &mut update)?;
-        Ok(RoundOutput {
-            model_blake3: hashed.hasher.digest(),
-            model: next_model.finish()?,
-            state: next_state.finish()?,
-            update,
-            inputs_hash: round.inputs_hash,
-            slices,
-            sum_ms: self.artifacts.clock.monotonic_ms() - started_ms,
+        let summands = summands(&rows.ledger)?;
+        let sealed = rows.sealed(&summands)?;
+        let plan = self.models.plan(&rows.job, model_artifact)?;
+        let (model_bytes, state_bytes) = plan.output_bytes();
+        let mut update = self.empty_update(sealed, model_bytes);
+        let update_digest = self.sum_in_slices(sealed, plan.slicing(), &mut update)?;
+        let sum_ms = self.artifacts.clock.monotonic_ms() - started_ms;
+        reach(Point::RoundSummed);
+
+        // An artifact expires if its commit is late, so the one that takes long to store is first.
+        let update_parts = update.store()?;
+        let next_model =
+            self.artifacts.begin_derived(&describe(&rows.job, "model"), model_bytes)?;
+        reach(Point::RoundModelPlaced);
+        let next_state =
+            self.artifacts.begin_derived(&describe(&rows.job, "state"), state_bytes)?;
+        reach(Point::RoundPlaced);
+        Ok(CommitModel {
+            job_id: job_id.to_owned(),
+            version: round + 1,
+            principal_bytes_max: self.artifacts.settings.principal_bytes_max,
+            model_artifact: next_model,
+            optimizer_state_artifact: next_state,
+            update_parts: update_parts.into(),
+            update_digest: update_digest.to_vec(),
+            metrics_json: mean_metrics(&rows.ledger),
+            sum_ms,
+            inputs_hash: sealed.inputs_hash.to_vec(),
+            ..CommitModel::default()
         })
+    }
+
+    /// Removes the stored gradients of the round before `next` from the cache, so that new files
+    /// can reuse their space. A later reader decodes them again.
+    fn drop_decoded_gradients_before(&self, job_id: &str, next: u64) {
+        // Round 0 has no previous round, and old rounds are no longer kept.
+        let previous = next.checked_sub(1).and_then(|round| self.rows(job_id, round).ok());
+        for row in previous.iter().flat_map(|rows| &rows.ledger) {
+            self.artifacts.files.cache().forget(row.artifact_id);
+        }
+    }
+
+    /// Computes a committed round again, and returns the digests beside those in the ledger. It
+    /// sums the gradients only if the replicas have stored all. Fails if the round is not committed
+    /// or no longer kept.
+    pub(crate) fn recompute(
+        &self,
+        job_id: &str,
+        round: u64,
+    ) -> Result<RecomputeRoundResponse, CallError> {
+        let rows = self.rows(job_id, round)?;
+        recompute::check_is_kept(&rows.job, &rows.round)?;
+        if rows.ledger.iter().any(|row| row.artifact_id == 0) {
+            return recompute::from_stored_update(&self.artifacts, &rows.job, &rows.round);
+        }
+        let summands = summands(&rows.ledger)?;
+        let plan = self.models.plan(&rows.job, rows.round.model_artifact)?;
+        let mut sum = self.begin_sum(rows.sealed(&summands)?, plan.slicing())?;
+        let mut update = OutputFile::new(self.artifacts.files.clone(), Algorithm::Blake3);
+        sum.write_to(&mut update)?;
+        let update = update.finish()?.spooled()?;
+        let response = recompute::from_update(&self.artifacts, &rows.job, &rows.round, &update)?;
+        Ok(RecomputeRoundResponse { contributions: rows.ledger.len() as u32, ..response })
     }
 
     /// Returns an update that stores its parts during the sum, if slices arrive over the network.
-    fn empty_update(
-        &self,
-        round: SealedRound<'_>,
-        model_bytes: u64,
-    ) -> Result<UpdateParts, CallError> {
+    fn empty_update(&self, round: SealedRound<'_>, model_bytes: u64) -> UpdateParts {
         let mut description = describe(round.job, UPDATE_KIND);
-        // The parts would expire while a whole model is stored.
-        let is_stored_early = round.ledger.iter().any(ContributionRow::has_holder)
-            && self.may_derive(round.job, round.row)?;
+        description.algorithm = Algorithm::Blake3;
+        let is_stored_early = round.ledger.iter().any(ContributionRow::has_holder);
         if is_stored_early {
             // At worst, the leader fetches all gradients before the last part is stored.
             description.waits_for_bytes = (round.ledger.len() as u64 + 1) * model_bytes;
         }
         let pool = is_stored_early.then(|| self.pools.updates.clone());
-        Ok(UpdateParts::new(self.artifacts.clone(), description, pool))
+        UpdateParts::new(self.artifacts.clone(), description, pool)
     }
 
-    /// Returns where workers find the slices of the update, if they have summed all.
+    fn begin_sum<'a>(
+        &'a self,
+        round: SealedRound<'a>,
+        slicing: &Arc<Slicing>,
+    ) -> Result<SlicedSum<'a>, CallError> {
+        SlicedSum::begin(&self.artifacts, self.workers.as_ref(), round, slicing.clone())
+    }
+
+    /// Writes the update, and returns its digest. If workers have summed all slices, it remembers
+    /// where they are. Blocks.
     fn sum_in_slices(
         &self,
         round: SealedRound<'_>,
-        before: (&dyn Source, Option<&dyn Source>),
-        outputs: Outputs<'_>,
+        slicing: &Arc<Slicing>,
         update: &mut UpdateParts,
-    ) -> Result<Option<UpdateSlices>, CallError> {
-        let layout = self.models.layout(round.job, round.row.model_artifact)?;
-        let slicing = Arc::new(Slicing::new(layout.as_ref().clone()));
-        let mut sum =
-            SlicedSum::begin(&self.artifacts, self.workers.as_ref(), round, slicing.clone())?;
+    ) -> Result<[u8; 32], CallError> {
+        let mut sum = self.begin_sum(round, slicing)?;
         let backoff = self.backoffs.lock().get(&round.job.sequence).copied().unwrap_or_default();
         let chosen = if backoff.allows(round.row.round) { sum.choose_aggregators() } else { 0 };
-        let manifests = sum.manifests();
-        let update_file = Some(UpdateFile { manifests: &manifests, sink: update });
-        let next = &mut |index, check: Check<'_>| sum.next(index, check).map_err(SourceError::new);
-        apply_slices(before, &round.rule, &slicing, next, outputs, update_file).map_err(failed)?;
+        sum.write_to(update)?;
         // No holder was lost, so an aggregator that has failed probably can't reach another one.
         let have_all_summed = sum.aggregator_count() == chosen;
         if chosen > 0 {
             self.record_aggregators(round, have_all_summed);
         }
-        Ok(sum.places(update.total_bytes()).filter(|_| have_all_summed))
+        if let Some(slices) = sum.places(update.total_bytes()).filter(|_| have_all_summed) {
+            self.models.keep_slices(round.job, slices);
+        }
+        Ok(sum.update_digest())
     }
 
     fn record_aggregators(&self, round: SealedRound<'_>, is_success: bool) {
@@ -300,81 +292,13 @@ impl RoundAggregator {
             backoffs.pop_first();
         }
     }
+}
 
-    fn output_file(&self) -> OutputFile {
-        OutputFile::new(self.artifacts.files.clone())
-    }
-
-    /// For the mutant `state_of_before`: returns the old state instead of the new one.
-    fn copy_artifact(&self, artifact_id: u64) -> Result<FinishedFile, CallError> {
-        let source = ArtifactSource::open(&self.artifacts, artifact_id)?;
-        let mut data = vec![0; usize::try_from(source.total_bytes()).unwrap_or(usize::MAX)];
-        source.read_at(0, &mut data).map_err(|error| call_error(&error))?;
-        FinishedFile::of(self.artifacts.files.clone(), &data)
-    }
-
-    /// Returns whether the next model needs no files. The last one outlives its job and this
-    /// release, so it depends on no arithmetic.
-    fn may_derive(&self, job: &JobRow, sealed: &RoundRow) -> Result<bool, CallError> {
-        Ok(sealed.round + 1 < RoundPolicy::from_job(job).rounds
-            && self.artifacts.chain_of(sealed.model_artifact)?.updates < CHAINED_UPDATES_MAX)
-    }
-
-    fn commit(
-        &self,
-        job: &JobRow,
-        sealed: &RoundRow,
-        ledger: &[ContributionRow],
-        output: RoundOutput,
-    ) -> Result<CommitModel, CallError> {
-        let is_derived = self.may_derive(job, sealed)?;
-        // An artifact expires if its commit is late, so the one that takes longest to store is
-        // first.
-        let (early, late) =
-            if is_derived { (Some(output.update), None) } else { (None, Some(output.update)) };
-        let early = early.map(UpdateParts::store).transpose()?;
-        // The update is at most as large as the model.
-        let later_bytes = output.state.writer.total_bytes() + output.model.writer.total_bytes();
-        let waits_for_bytes = if is_derived { 0 } else { later_bytes };
-        let place = |kind, file: FinishedFile| {
-            let description = Description { waits_for_bytes, ..describe(job, kind) };
-            if is_derived {
-                self.artifacts.place_derived(&description, file)
-            } else {
-                self.artifacts.place(&description, file.writer, file.digest)
-            }
-        };
-        let model = place("model", output.model)?;
-        reach(Point::RoundModelPlaced);
-        let state = match sealed.optimizer_state_artifact {
-            before if before != 0 && raftgrid_base::mutant::on("state_of_before") => {
-                self.copy_artifact(before)?
-            }
-            _ => output.state,
-        };
-        let state = place("state", state)?;
-        let update = early.or(late.map(UpdateParts::store).transpose()?);
-        reach(Point::RoundPlaced);
-        let mut commit = CommitModel::new();
-        commit.set_job_id(job.get_job().job_id.clone());
-        commit.set_version(sealed.round + 1);
-        commit.set_principal_bytes_max(self.artifacts.settings.principal_bytes_max);
-        commit.set_model_artifact(model.artifact_id);
-        commit.set_model_receipts(model.receipts.into());
-        commit.set_model_digest(model.digest.to_vec());
-        commit.set_optimizer_state_artifact(state.artifact_id);
-        commit.set_optimizer_state_receipts(state.receipts.into());
-        commit.set_optimizer_state_digest(state.digest.to_vec());
-        commit.set_model_blake3(output.model_blake3.to_vec());
-        commit.set_update_parts(update.unwrap_or_default().into());
-        let weighed = ledger.iter().filter(|row| weight(row) > 0.0);
-        let metrics: Vec<(f64, &str)> =
-            weighed.map(|row| (weight(row), row.get_description().metrics_json.as_str())).collect();
-        commit.set_metrics_json(raftgrid_aggregation::mean_metrics(&metrics));
-        commit.set_sum_ms(output.sum_ms);
-        commit.set_inputs_hash(output.inputs_hash.to_vec());
-        Ok(commit)
-    }
+fn mean_metrics(ledger: &[ContributionRow]) -> String {
+    let weighed = ledger.iter().filter(|row| weight(row) > 0.0);
+    let metrics: Vec<(f64, &str)> =
+        weighed.map(|row| (weight(row), row.get_description().metrics_json.as_str())).collect();
+    raftgrid_aggregation::mean_metrics(&metrics)
 }
 
 /// Describes a result of a round.
@@ -402,10 +326,6 @@ fn summands(ledger: &[ContributionRow]) -> Result<Vec<ContributionRow>, CallErro
     Ok(if raftgrid_base::mutant::on("sum_by_arrival") { by_arrival(&weighed) } else { weighed })
 }
 
-fn failed(error: TrainError) -> CallError {
-    error.source_error().map_or_else(|| CallError::Invalid(error.to_string()), call_error)
-}
-
 /// The same data would panic on every replica, so the round fails as with invalid data.
 fn panic_as_error<T>(sum: impl FnOnce() -> Result<T, CallError>) -> Result<T, CallError> {
     contain(sum).map_err(|message| {
@@ -429,26 +349,6 @@ fn by_arrival(ledger: &[ContributionRow]) -> Vec<ContributionRow> {
     rows.sort_by_key(|row| row.position);
     rows.iter_mut().zip(ledger).for_each(|(row, place)| row.shard = place.shard);
     rows
-}
-
-/// Returns the rows that decide the result of a round. The contributions are the accepted ones,
-/// sorted by shard.
-fn round_rows(
-    rows: &dyn Rows,
-    job_id: &str,
-    round: u64,
-) -> Result<(JobRow, RoundRow, Vec<ContributionRow>), CallError> {
-    let missing = || CallError::NotFound(format!("round {round} of job {job_id} does not exist"));
-    let job = views::job_row(rows, job_id)?.ok_or_else(missing)?;
-    let row = views::round_of(rows, job.sequence, round)?.ok_or_else(missing)?;
-    let mut ledger = views::contributions(rows, job_id, round)?;
-    ledger.retain(|row| !row.digest.is_empty());
-    Ok((job, row, ledger))
-}
-
-fn round_rule(job: &JobRow, round: u64) -> Result<RoundRule, TrainError> {
-    let job = job.get_job();
-    RoundRule::from_proto(job.get_optimizer(), job.get_combine(), round)
 }
 
 #[cfg(test)]

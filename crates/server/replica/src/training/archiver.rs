@@ -42,7 +42,7 @@ impl Archiver {
 fn add_segment(artifacts: &Arc<Artifacts>, job_sequence: u64) -> Result<(), CallError> {
     let segment = views::next_segment(artifacts.views.view().0.as_ref(), job_sequence)?;
     let Some(segment) = segment else { return Ok(()) };
-    let file = FinishedFile::of(artifacts.files.clone(), &content(artifacts, &segment)?)?;
+    let file = FinishedFile::of(&artifacts.files, &content(artifacts, &segment)?)?;
     let description =
         Description { kind: LEDGER_KIND.to_owned(), unbudgeted: true, ..Description::default() };
     let placed = artifacts.place(&description, file.writer, file.digest)?;

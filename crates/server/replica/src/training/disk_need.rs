@@ -17,7 +17,7 @@ use crate::ports::CallError;
 struct DiskNeed {
     /// Its fragments of a model and its state, and of the updates and gradients that are kept.
     stored: u64,
-    /// The whole files with which a leader computes a round.
+    /// The whole files with which a replica sums a round, and makes a checkpoint.
     working: u64,
 }
 

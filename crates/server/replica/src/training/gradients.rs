@@ -12,8 +12,9 @@ use raftgrid_state_machine::{RoundPolicy, Rows, RowsError, Table, may_offer, vie
 use crate::artifacts::sources::{FinishedFile, SpooledFile, read_tensors};
 use crate::artifacts::store::{Description, PlacedArtifact};
 use crate::limits::{CATCH_UP_MS, UPLOAD_THREADS};
-use crate::ports::{CallError, Callback, Caller, Commands, GradientMeta, Uploaded};
+use crate::ports::{Algorithm, CallError, Callback, Caller, Commands, GradientMeta, Uploaded};
 use crate::training::acks::{ack_of, needs_bytes, refusal};
+use crate::training::confirmation;
 use crate::training::gradient_target::{GradientTarget, guard_limits, is_ahead, stale_lease};
 use crate::training::holder_probe::probe;
 use crate::training::uploads::Uploads;
@@ -129,9 +130,13 @@ fn commit(
         Err(refused) => return Ok(Next::Answer(refused)),
     }
     let artifacts = &uploads.artifacts;
+    if !meta.description.model_blake3.is_empty() {
+        confirmation::confirm_round(artifacts, &target.job, target.round)?;
+    }
     let shards = RoundPolicy::from_job(&target.job).shards;
     let description = Description {
         kind: "gradient".to_owned(),
+        algorithm: Algorithm::Blake3,
         job_id: target.job.get_job().job_id.clone(),
         principal: caller.principal.clone(),
         // The gradients of the other shards share the link.
@@ -181,7 +186,7 @@ fn check(
     let Some(model) = views::round_of(rows, target.job.sequence, target.round)? else {
         return Ok(Err(gone()));
     };
-    let layout = match uploads.models.layout(&target.job, model.model_artifact) {
+    let plan = match uploads.models.plan(&target.job, model.model_artifact) {
         Err(CallError::NotFound(_)) => return Ok(Err(gone())),
         Err(CallError::Invalid(why)) => {
             // No gradient can ever fit the model with which the job was submitted.
@@ -191,11 +196,11 @@ fn check(
             );
             return uploads.fail_job(&target.job, reason).map(Err);
         }
-        layout => layout?,
+        plan => plan?,
     };
     let limits = guard_limits(&target.job);
     let checked = read_tensors(|| {
-        let norm = check_contribution_source(&layout, gradient, &limits)?;
+        let norm = check_contribution_source(plan.slicing().model(), gradient, &limits)?;
         effective_weight(weight).map(|_| norm)
     })?;
     match checked {

@@ -164,7 +164,7 @@ fn compare_with_model_0(rows: &dyn Rows, job: &JobRow, digest: [u8; 32]) -> Resu
         ..refusal(AckOutcome::ACK_DUPLICATE, reason.to_owned())
     };
     let first = match views::round_of(rows, job.sequence, 0)? {
-        Some(round) => round.input_model_digest,
+        Some(round) => round.model_id,
         None if job.get_job().model_version == 0 => job.get_job().model_digest.clone(),
         // The trainer continues. Its worker caches the model only if the answer has no reason.
         None => {

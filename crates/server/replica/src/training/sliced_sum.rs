@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use crossbeam::channel::{Receiver, bounded, never};
 use raftgrid_aggregation::slices::{
-    Check, CheckedManifest, SliceCall, SliceClient, SliceError, SliceSum, SlicedGradient, Slicing,
-    SumError, Summand, checksum, fetch_request, requests_ahead,
+    CheckedManifest, SliceCall, SliceClient, SliceError, SliceHash, SliceSum, SlicedGradient,
+    Slicing, SumError, Summand, UpdateFile, fetch_request, hash_at, hash_of, requests_ahead,
+    update_digest,
 };
-use raftgrid_aggregation::{RoundRule, ValidationLimits};
+use raftgrid_aggregation::{RoundRule, Sink, ValidationLimits};
 use raftgrid_base::SplitMix64;
 use raftgrid_os::clock::receive;
 use raftgrid_proto::limits::SLICE_MESSAGE_BYTES_MAX;
@@ -26,7 +27,7 @@ use raftgrid_raft_driver::Role;
 use raftgrid_state_machine::views;
 use slog::warn;
 
-use crate::artifacts::sources::{ArtifactSource, call_error, read_tensors};
+use crate::artifacts::sources::{ArtifactSource, call_error, read_tensors, train_error};
 use crate::artifacts::store::Artifacts;
 use crate::limits::{
     HOLDER_ATTEMPTS_MAX, HOLDER_PAUSE_MS, HOLDER_SILENCE_MS, SLICE_BYTES_PER_MS_MIN,
@@ -92,8 +93,8 @@ pub(super) struct SlicedSum<'a> {
     aggregators: Vec<usize>,
     /// The next slices, each with its second sum if it is compared.
     started: VecDeque<(Summing, Option<Summing>)>,
-    /// For each finished slice: its aggregator, and its checksum.
-    finished: Vec<(Option<usize>, u32)>,
+    /// For each finished slice: its aggregator, and its hash.
+    finished: Vec<(Option<usize>, SliceHash)>,
 }
 
 impl<'a> SlicedSum<'a> {
@@ -124,10 +125,6 @@ impl<'a> SlicedSum<'a> {
             sum.gradients.push(gradient);
         }
         Ok(sum)
-    }
-
-    pub(super) fn manifests(&self) -> Vec<SliceManifest> {
-        self.gradients.iter().map(Gradient::manifest).cloned().collect()
     }
 
     fn held_manifest(&self, at: usize, answer: Answer) -> Result<CheckedManifest, CallError> {
@@ -177,8 +174,21 @@ impl<'a> SlicedSum<'a> {
         self.aggregators.len()
     }
 
-    /// Returns a slice of the update. The indices must come in order. Blocks.
-    pub(super) fn next(&mut self, index: usize, check: Check<'_>) -> Result<Slice, CallError> {
+    /// Sums all slices, and writes the file of the update. Blocks.
+    pub(super) fn write_to(&mut self, sink: &mut dyn Sink) -> Result<(), CallError> {
+        let slicing = self.slicing.clone();
+        let manifests = self.gradients.iter().map(Gradient::manifest);
+        let mut file = UpdateFile::begin(&slicing, manifests, self.round.rule.update_bits, sink)
+            .map_err(train_error)?;
+        for index in 0..slicing.count() {
+            let slice = self.next(index, &file)?;
+            file.write(index, &slice).map_err(train_error)?;
+        }
+        Ok(())
+    }
+
+    /// Returns a slice that fits the update's file. The indices must come in order. Blocks.
+    fn next(&mut self, index: usize, file: &UpdateFile<'_>) -> Result<Slice, CallError> {
         let count = self.slicing.count();
         let gradient_bytes = self.gradients.iter().map(|it| it.manifest().total_bytes);
         let ahead = match self.aggregators.len() {
@@ -196,12 +206,17 @@ impl<'a> SlicedSum<'a> {
             self.started.push_back((first, second));
         }
         let (first, second) = self.started.pop_front().expect("the slice was started");
-        let (slice, aggregator) = self.finish(index, first, None, check)?;
+        let (slice, aggregator) = self.finish(index, first, None, file)?;
         if let (Some(second), Some(first)) = (second, aggregator) {
-            self.compare(index, (&slice, first), second, check)?;
+            self.compare(index, (&slice, first), second, file)?;
         }
-        self.finished.push((aggregator, checksum(&slice)));
+        self.finished.push((aggregator, hash_of(&slice)));
         Ok(slice)
+    }
+
+    /// Returns the digest of the update. Call it after the last slice.
+    pub(super) fn update_digest(&self) -> [u8; 32] {
+        update_digest(&self.finished.iter().map(|(_, hash)| *hash).collect::<Vec<_>>())
     }
 
     /// Returns where workers find the slices, unless the leader has summed some.
@@ -221,7 +236,7 @@ impl<'a> SlicedSum<'a> {
                 .iter()
                 .map(|at| used.partition_point(|other| other < at) as u32)
                 .collect(),
-            checksums: self.finished.iter().map(|(_, checksum)| *checksum).collect(),
+            hashes: self.finished.iter().flat_map(|(_, hash)| *hash).collect(),
             total_bytes,
             ..UpdateSlices::default()
         })
@@ -242,14 +257,14 @@ impl<'a> SlicedSum<'a> {
         index: usize,
         (slice, first): (&Slice, usize),
         second: Summing,
-        check: Check<'_>,
+        file: &UpdateFile<'_>,
     ) -> Result<(), CallError> {
         let second = match second {
             // The first aggregator has failed, and this one has taken over its slice.
             Summing::Worker(at, _) if at == first => self.start(index, Some(first))?,
             other => other,
         };
-        let (other, second) = self.finish(index, second, Some(first), check)?;
+        let (other, second) = self.finish(index, second, Some(first), file)?;
         if other == *slice || raftgrid_base::mutant::on("sums_not_compared") {
             return Ok(());
         }
@@ -281,7 +296,7 @@ impl<'a> SlicedSum<'a> {
         index: usize,
         mut summing: Summing,
         except: Option<usize>,
-        check: Check<'_>,
+        file: &UpdateFile<'_>,
     ) -> Result<(Slice, Option<usize>), CallError> {
         // Each turn removes an aggregator, or follows a call that began before its removal.
         loop {
@@ -289,7 +304,7 @@ impl<'a> SlicedSum<'a> {
                 Summing::Worker(at, answer) => (at, answer),
                 Summing::Leader(answers) => {
                     let slice = self.sum_here(index, answers)?;
-                    check(&slice).map_err(|cause| {
+                    file.check(index, &slice).map_err(|cause| {
                         CallError::Invalid(format!("slice {index} of the update: {cause}"))
                     })?;
                     return Ok((slice, None));
@@ -297,7 +312,7 @@ impl<'a> SlicedSum<'a> {
             };
             if self.aggregators.contains(&at) {
                 let slice = self.wait(&answer)?.map(|mut response| response.take_slice());
-                match slice.and_then(|slice| check(&slice).map(|()| slice)) {
+                match slice.and_then(|slice| file.check(index, &slice).map(|()| slice)) {
                     Ok(slice) => return Ok((slice, Some(at))),
                     Err(cause) => self.remove_aggregator(at, index, &cause),
                 }
@@ -333,10 +348,10 @@ impl<'a> SlicedSum<'a> {
                 ..SliceInput::default()
             };
             match gradient {
-                Gradient::Held(manifest) => input.checksum = manifest.checksums[index],
+                Gradient::Held(manifest) => input.hash = hash_at(&manifest.hashes, index).to_vec(),
                 Gradient::Stored(stored, file) => {
                     input.set_slice(stored.read(index, file).map_err(|error| call_error(&error))?);
-                    input.checksum = checksum(input.get_slice());
+                    input.hash = hash_of(input.get_slice()).to_vec();
                 }
             }
             request.inputs.push(input);
@@ -363,10 +378,10 @@ impl<'a> SlicedSum<'a> {
         let mut sum =
             SliceSum::new(&self.slicing, index, &shards, rule.combine).map_err(invalid)?;
         for (at, (row, answer)) in ledger.iter().zip(answers).enumerate() {
-            let (slice, checksum) = self.input(at, index, answer)?;
+            let (slice, hash) = self.input(at, index, answer)?;
             let weight = f64::from_bits(row.get_description().weight_bits);
             let summand =
-                Summand { shard: row.shard, weight, norm: row.get_description().norm, checksum };
+                Summand { shard: row.shard, weight, norm: row.get_description().norm, hash };
             sum.add(summand, &slice).map_err(|error| match error {
                 SumError::Input { cause, .. } if row.has_holder() => {
                     self.withdraw(at, &format!("slice {index}: {cause}"))
@@ -377,13 +392,13 @@ impl<'a> SlicedSum<'a> {
         sum.finish(rule.update_bits).map_err(invalid)
     }
 
-    /// Returns a slice of one gradient, and the checksum that its holder has announced. Blocks.
+    /// Returns a slice of one gradient, and the hash that its holder has announced. Blocks.
     fn input(
         &self,
         at: usize,
         index: usize,
         answer: Option<Answer>,
-    ) -> Result<(Slice, Option<u32>), CallError> {
+    ) -> Result<(Slice, Option<&[u8]>), CallError> {
         match &self.gradients[at] {
             Gradient::Stored(stored, file) => {
                 Ok((stored.read(index, file).map_err(|error| call_error(&error))?, None))
@@ -393,7 +408,7 @@ impl<'a> SlicedSum<'a> {
                 let mut response = self
                     .wait_for_holder(at, answer.expect("each holder was asked"), request)?
                     .map_err(|cause| self.withdraw(at, &format!("slice {index}: {cause}")))?;
-                Ok((response.take_slice(), Some(manifest.checksums[index])))
+                Ok((response.take_slice(), Some(hash_at(&manifest.hashes, index))))
             }
         }
     }

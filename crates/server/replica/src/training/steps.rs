@@ -270,7 +270,8 @@ fn step_without_state(
         num_shards: train.shards,
         is_elastic: train.elastic,
         seed: raftgrid_aggregation::seed::shard_seed(train.seed, round.round, shard),
-        model_digest: round.input_model_digest.clone(),
+        model_id: round.model_id.clone(),
+        model_blake3: round.model_blake3.clone(),
         sync_messages: views::sync_messages(rows, job, round.round)?.into(),
         rows: Some(views::row_cursor(rows, job, round.round, shard)?).into(),
         ..ShardStep::default()

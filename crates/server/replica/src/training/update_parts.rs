@@ -135,7 +135,7 @@ impl UpdateParts {
     }
 
     fn empty_file(&self) -> OutputFile {
-        OutputFile::new(self.artifacts.files.clone())
+        OutputFile::new(self.artifacts.files.clone(), self.description.algorithm)
     }
 }
 

@@ -7,7 +7,8 @@
 use std::sync::Arc;
 
 use raftgrid_crashpoint::{Point, reach};
-use raftgrid_fragments::FragmentWriter;
+use raftgrid_fragments::{FragmentError, FragmentWriter};
+use raftgrid_os::digest::{Algorithm, Hasher};
 use raftgrid_proto::limits::MODEL_BYTES_MAX;
 use raftgrid_proto::v1::{
     Ack, AckOutcome, Command_oneof_kind, CommandReply, CommitArtifact, FailJob, JobPhase, JobRow,
@@ -63,13 +64,16 @@ impl Uploads {
                 total_bytes.unwrap_or(0),
             )?;
         }
-        let writer = self.artifacts.files.create()?;
+        let algorithm = algorithm_for(&purpose);
+        let writer = self.artifacts.files.create()?.hashed_with(algorithm);
+        let sha256 = (algorithm == Algorithm::Blake3 && digest.is_some()).then(Hasher::sha256);
         Ok(Box::new(PendingUpload {
             uploads: self.clone(),
             caller: caller.clone(),
             purpose,
             total_bytes,
             digest,
+            sha256,
             writer,
         }))
     }
@@ -120,6 +124,7 @@ impl Uploads {
         let description = Description {
             name: meta.name,
             kind: meta.kind,
+            algorithm: if meta.blake3.is_some() { Algorithm::Blake3 } else { Algorithm::Sha256 },
             job_id: meta.job_id,
             principal: caller.principal.clone(),
             proof: caller.proof.clone(),
@@ -168,12 +173,24 @@ impl Uploads {
     }
 }
 
+fn algorithm_for(purpose: &Purpose) -> Algorithm {
+    match purpose {
+        Purpose::Gradient(_) | Purpose::Artifact(ArtifactMeta { blake3: Some(_), .. }) => {
+            Algorithm::Blake3
+        }
+        Purpose::Artifact(_) | Purpose::InitModel(_) | Purpose::Value => Algorithm::Sha256,
+    }
+}
+
 struct PendingUpload {
     uploads: Uploads,
     caller: Caller,
     purpose: Purpose,
     total_bytes: Option<u64>,
+    /// The SHA-256 that the client has announced.
     digest: Option<Vec<u8>>,
+    /// Checks `digest` if the file itself has a BLAKE3.
+    sha256: Option<Hasher>,
     writer: FragmentWriter,
 }
 
@@ -185,12 +202,13 @@ impl Upload for PendingUpload {
                 "the stream is longer than {MODEL_BYTES_MAX} bytes"
             )));
         }
+        self.sha256.iter_mut().for_each(|hash| hash.update(data));
         self.writer.write(data).map_err(CallError::from)
     }
 
     fn finish(mut self: Box<Self>, digest: Option<Vec<u8>>, done: Callback<Uploaded>) {
         let announced = digest.or(self.digest.take());
-        let digest = match self.writer.finish(self.total_bytes, announced.as_deref()) {
+        let digest = match self.verify(announced) {
             Ok(digest) => digest,
             Err(error) => return done(Err(CallError::from(error))),
         };
@@ -203,6 +221,23 @@ impl Upload for PendingUpload {
 }
 
 impl PendingUpload {
+    /// Ends the file, and returns its digest. Fails unless it has all that was announced.
+    fn verify(&mut self, sha256: Option<Vec<u8>>) -> Result<[u8; 32], FragmentError> {
+        let blake3 = match &self.purpose {
+            Purpose::Gradient(meta) => meta.blake3,
+            Purpose::Artifact(meta) => meta.blake3,
+            Purpose::InitModel(_) | Purpose::Value => None,
+        };
+        if algorithm_for(&self.purpose) == Algorithm::Sha256 {
+            return self.writer.finish(self.total_bytes, sha256.as_deref());
+        }
+        if self.sha256.as_ref().map(|hash| hash.digest().to_vec()) != sha256 {
+            let why = "its SHA-256 differs from the one announced";
+            return Err(FragmentError::Refused(why.to_owned()));
+        }
+        self.writer.finish(self.total_bytes, blake3.as_ref().map(|digest| &digest[..]))
+    }
+
     fn commit(self, digest: [u8; 32], done: Callback<Uploaded>) {
         let uploads = self.uploads;
         let caller = self.caller;

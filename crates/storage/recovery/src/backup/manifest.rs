@@ -5,8 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use raftgrid_base::hex;
+use raftgrid_os::digest::{Algorithm, Hasher};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 use crate::backup::error::{BackupError, Result};
 
@@ -26,7 +26,30 @@ pub struct StateFile {
 pub struct Kept {
     pub artifact: u64,
     pub bytes: u64,
-    pub sha256: String,
+    #[serde(flatten)]
+    pub digest: FileDigest,
+}
+
+/// The digest that an artifact has in the cluster, in hex.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum FileDigest {
+    Sha256(String),
+    Blake3(String),
+}
+
+impl FileDigest {
+    pub fn hex(&self) -> &str {
+        let (Self::Sha256(hex) | Self::Blake3(hex)) = self;
+        hex
+    }
+
+    pub fn algorithm(&self) -> Algorithm {
+        match self {
+            Self::Sha256(_) => Algorithm::Sha256,
+            Self::Blake3(_) => Algorithm::Blake3,
+        }
+    }
 }
 
 /// Contents of manifest.json.
@@ -109,22 +132,22 @@ impl Manifest {
         sizes.fold(0, u64::saturating_add)
     }
 
-    /// Compares every file with its SHA-256. Calls `each` with the size of each file.
+    /// Compares every file with its digest. Calls `each` with the size of each file.
     pub fn verify(&self, folder: &Path, each: &mut dyn FnMut(u64)) -> Result<()> {
-        let state = self
-            .state
-            .iter()
-            .map(|file| (folder.join(STATE).join(&file.name), file.bytes, &file.sha256));
-        let kept =
-            self.artifacts.iter().map(|it| (artifact(folder, it.artifact), it.bytes, &it.sha256));
-        for (path, bytes, sha256) in state.chain(kept) {
+        let state = self.state.iter().map(|file| {
+            let digest = FileDigest::Sha256(file.sha256.clone());
+            (folder.join(STATE).join(&file.name), file.bytes, digest)
+        });
+        let kept = self.artifacts.iter();
+        let kept = kept.map(|it| (artifact(folder, it.artifact), it.bytes, it.digest.clone()));
+        for (path, bytes, digest) in state.chain(kept) {
             let failed = |error| {
                 BackupError::new(
                     format!("failed to read {}: {error}", path.display()),
                     "another backup",
                 )
             };
-            if !has_content(&path, bytes, sha256).map_err(failed)? {
+            if !has_content(&path, bytes, &digest).map_err(failed)? {
                 let cause = format!("{} is corrupt: it differs from {MANIFEST}", path.display());
                 return Err(BackupError::new(cause, "another backup"));
             }
@@ -139,15 +162,15 @@ pub fn artifact(folder: &Path, id: u64) -> PathBuf {
     folder.join(ARTIFACTS).join(id.to_string())
 }
 
-fn has_content(path: &Path, bytes: u64, sha256: &str) -> io::Result<bool> {
+fn has_content(path: &Path, bytes: u64, digest: &FileDigest) -> io::Result<bool> {
     // A device or a pipe might never end.
     let found = std::fs::metadata(path)?;
     if !found.is_file() || found.len() != bytes {
         return Ok(false);
     }
-    let mut hash = Sha256::new();
+    let mut hash = Hasher::new(digest.algorithm());
     io::copy(&mut io::BufReader::with_capacity(1 << 20, File::open(path)?), &mut hash)?;
-    Ok(hex::encode(&hash.finalize()) == sha256)
+    Ok(hex::encode(&hash.digest()) == digest.hex())
 }
 
 #[cfg(test)]

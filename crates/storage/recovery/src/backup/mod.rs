@@ -10,4 +10,4 @@ mod manifest;
 
 pub use archive::{Opened, open, pack};
 pub use error::BackupError;
-pub use manifest::{ARTIFACTS, Kept, MANIFEST, Manifest, STATE, StateFile, artifact};
+pub use manifest::{ARTIFACTS, FileDigest, Kept, MANIFEST, Manifest, STATE, StateFile, artifact};

@@ -30,7 +30,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("torchft-quorum", &["proto"]),
     ("raft-driver", &[]),
     ("store", &["raft-driver", "crashpoint"]),
-    ("recovery", &["raft-driver", "state-machine", "store"]),
+    ("recovery", &["os", "raft-driver", "state-machine", "store"]),
     ("store-rocks", &["store"]),
     ("fragments", &["proto", "crashpoint", "os"]),
     // Knows one folder, and nothing about the cluster.
@@ -223,7 +223,7 @@ const ONLY_HERE: &[(&str, &[&str])] = &[
     ("grpcio-health", &["api"]),
     // One crate checks certificates, one checks JWTs, one checks datagrams, and one hashes files.
     ("ring", &["grpc", "rpc", "jwt", "gossip", "os"]),
-    ("blake3", &["os"]),
+    ("blake3", &["aggregation", "os"]),
     ("foca", &["gossip"]),
     ("jsonwebtoken", &["jwt"]),
     ("rustls-webpki", &["grpc"]),
@@ -264,7 +264,7 @@ const PURE_LIBRARIES: &[&str] = &[
 /// the clock of `chrono`.
 const PURE_EXTRA: &[(&str, &[&str])] = &[
     ("controllers", &["chrono", "chrono-tz", "croner"]),
-    ("aggregation", &["crc32c"]),
+    ("aggregation", &["blake3"]),
     ("state-machine", &["twox-hash"]),
 ];
 

@@ -188,7 +188,7 @@ mod tests {
             let head = GradientChunk {
                 job_id: round.job_id.clone(),
                 round: round.round,
-                digest: round.entries[0].digest.clone(),
+                blake3: round.entries[0].digest.clone(),
                 ..GradientChunk::default()
             };
             let mut ack = Ack { outcome, ..Ack::default() };

@@ -20,4 +20,5 @@ pub use acks::Acks;
 pub use causes::Causes;
 pub use flower::{FlowerReport, SERVER_TASK};
 pub use recompute::Recomputed;
+pub(crate) use report::model_text;
 pub use report::{Report, ended_by};

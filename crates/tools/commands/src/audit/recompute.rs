@@ -72,12 +72,8 @@ impl Recomputed {
             self.model_digest = answer.get_model_digest().to_vec();
         }
         let pairs = [
-            (
-                "state",
-                answer.get_optimizer_state_digest(),
-                answer.get_ledger_optimizer_state_digest(),
-            ),
-            ("model", answer.get_model_digest(), answer.get_ledger_model_digest()),
+            ("model", answer.get_model_blake3(), answer.get_ledger_model_blake3()),
+            ("update", answer.get_update_digest(), answer.get_ledger_update_digest()),
         ];
         for (what, computed, ledger) in pairs {
             if computed != ledger || ledger.is_empty() {
@@ -182,14 +178,14 @@ mod tests {
     }
 
     #[test]
-    fn a_model_or_state_that_differs_or_is_not_in_the_ledger_is_told() {
-        let answer = |model: &[u8], state: &[u8], ledger_state: &[u8]| {
+    fn a_model_or_update_that_differs_or_is_not_in_the_ledger_is_told() {
+        let answer = |model: &[u8], update: &[u8], ledger_update: &[u8]| {
             let mut answer = RecomputeRoundResponse::new();
             answer.set_round(7);
-            answer.set_model_digest(model.to_vec());
-            answer.set_ledger_model_digest(vec![1]);
-            answer.set_optimizer_state_digest(state.to_vec());
-            answer.set_ledger_optimizer_state_digest(ledger_state.to_vec());
+            answer.set_model_blake3(model.to_vec());
+            answer.set_ledger_model_blake3(vec![1]);
+            answer.set_update_digest(update.to_vec());
+            answer.set_ledger_update_digest(ledger_update.to_vec());
             answer
         };
         let noted = |answer| {
@@ -200,8 +196,8 @@ mod tests {
         assert!(Recomputed::check("digits", &[noted(answer(&[1], &[2], &[2]))]).is_ok());
         for (wrong, what) in [
             (answer(&[9], &[2], &[2]), "the model is 09, the ledger has 01"),
-            (answer(&[1], &[9], &[2]), "the state is 09, the ledger has 02"),
-            (answer(&[1], &[], &[]), "the state is "),
+            (answer(&[1], &[9], &[2]), "the update is 09, the ledger has 02"),
+            (answer(&[1], &[], &[]), "the update is "),
         ] {
             let failure =
                 Recomputed::check("digits", &[noted(wrong)]).expect_err("it differs").to_string();

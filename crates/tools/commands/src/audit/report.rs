@@ -242,14 +242,7 @@ impl Report {
             ("reproducible", format!("{}{because}", answer.get_reproducible())),
             ("cause", Causes::text(answer)),
             ("try", self.causes.hint(answer)),
-            (
-                "model",
-                format!(
-                    "version {}, SHA-256 {}",
-                    answer.get_model_version(),
-                    hex::encode(answer.get_model_digest())
-                ),
-            ),
+            ("model", model_text(answer.model_version, &answer.model_digest)),
             ("ledger", format!("{}, {verified}", hex::encode(answer.get_ledger_hash()))),
         ]
     }
@@ -311,6 +304,14 @@ fn shares(answer: &AuditJobResponse) -> String {
         0 => format!("{text} the rounds"),
         first => format!("{text} the rounds since {first}"),
     }
+}
+
+/// Names a job's newest model. It has a SHA-256 only after a replica has derived it.
+pub(crate) fn model_text(version: u64, sha256: &[u8]) -> String {
+    if sha256.is_empty() {
+        return format!("version {version}");
+    }
+    format!("version {version}, SHA-256 {}", hex::encode(sha256))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use raftgrid_base::hex;
-use raftgrid_client::{Client, ClientError, Upload};
+use raftgrid_client::{ArtifactHead, Client, ClientError, Upload};
 use raftgrid_proto::checkpoints::{CHUNK_KIND, SNAPSHOT_KIND};
 use raftgrid_proto::v1::{
     ArtifactInfo, ArtifactUsage, Job, ListArtifactsRequest, StatArtifactRequest,
@@ -80,7 +80,7 @@ pub enum Artifact {
         #[structopt(long)]
         all: bool,
     },
-    /// Read artifacts from each replica and check their SHA-256
+    /// Read artifacts from each replica and check their digests
     Verify {
         /// Ids or names
         #[structopt(required = true, value_name = "ARTIFACT")]
@@ -228,6 +228,7 @@ fn describe(context: &Context, client: &Client, artifact: &str) -> Result<()> {
         ("state", info.get_state().to_owned()),
         ("bytes", thousands(u128::from(info.get_total_bytes()))),
         ("sha-256", hex::encode(info.get_digest())),
+        ("blake3", hex::encode(info.get_blake3())),
         ("replicas", holders(info)),
         ("uploaded by", info.get_principal().to_owned()),
         ("value of key", info.get_key().to_owned()),
@@ -369,15 +370,16 @@ fn get(context: &Context, client: &Client, artifact: &str, file: &Path) -> Resul
     if !is_special {
         raftgrid_os::durable::persist(&target, Path::new(&part), file).map_err(failed)?;
     }
-    let digest = hex::encode(&head.digest);
+    let digest = digest_text(&head);
     let json = json!({
         "artifact": head.artifact_id,
-        "sha256": digest,
+        "sha256": hex::encode(&head.digest),
+        "blake3": hex::encode(&head.blake3),
         "bytes": head.total_bytes,
         "file": file,
     });
     let bytes = thousands(u128::from(head.total_bytes));
-    let text = format!("{}: {bytes} bytes, SHA-256 {digest}", file.display());
+    let text = format!("{}: {bytes} bytes, {digest}", file.display());
     if is_special {
         // Standard output may be the target.
         context.output.note(text);
@@ -398,19 +400,17 @@ fn verify(context: &Context, artifact: &str) -> Result<()> {
         let head = head.map_err(|error| {
             Failure::from(error).about(format!("artifact {artifact}, replica at {endpoint}"))
         })?;
-        let digest = hex::encode(&head.digest);
+        let digest = digest_text(&head);
         let bytes = thousands(u128::from(head.total_bytes));
         let json = json!({
             "artifact": head.artifact_id,
             "endpoint": endpoint,
-            "sha256": digest,
+            "sha256": hex::encode(&head.digest),
+            "blake3": hex::encode(&head.blake3),
             "bytes": head.total_bytes,
         });
         context.output.done(
-            format!(
-                "artifact {} from {endpoint}: {bytes} bytes, SHA-256 {digest}",
-                head.artifact_id
-            ),
+            format!("artifact {} from {endpoint}: {bytes} bytes, {digest}", head.artifact_id),
             &json,
         );
     }
@@ -433,6 +433,11 @@ fn list(context: &Context, client: &Client, name: Option<&str>) -> Result<Vec<Ar
         }
         request.set_page_token(token);
     }
+}
+
+fn digest_text(head: &ArtifactHead) -> String {
+    let algorithm = if head.blake3.is_empty() { "SHA-256" } else { "BLAKE3" };
+    format!("{algorithm} {}", hex::encode(head.file_digest()))
 }
 
 fn row(info: &ArtifactInfo) -> Vec<String> {
@@ -464,6 +469,7 @@ fn info_json(info: &ArtifactInfo) -> Value {
         "artifact": info.get_artifact_id(), "name": info.get_name(), "kind": info.get_kind(),
         "bytes": info.get_total_bytes(),
         "sha256": hex::encode(info.get_digest()),
+        "blake3": hex::encode(info.get_blake3()),
         "holders": info.get_holders(),
         "derived": info.derived,
         "state": info.get_state(),

@@ -25,7 +25,7 @@ pub struct Audit {
     /// Also list the contributions to the newest 100 rounds
     #[structopt(long)]
     pub contributions: bool,
-    /// Also let each replica compute the kept rounds again, and compare the SHA-256
+    /// Also let each replica compute the kept rounds again, and compare the results
     #[structopt(long)]
     pub recompute: bool,
     /// Also check that the ledger has every gradient of a worker's acks.jsonl; repeatable
@@ -123,7 +123,8 @@ fn show_round(context: &Context, round: &LedgerRound) {
     let json = json!({
         "round": round.round,
         "job": round.job_id,
-        "model_sha256": hex::encode(&round.model_digest),
+        "model_blake3": hex::encode(&round.model_blake3),
+        "update_digest": hex::encode(&round.update_digest),
         "ledger_sha256": hex::encode(&round.chain_hash),
         "shards": round.entries.iter().map(entry_json).collect::<Value>(),
     });
@@ -139,7 +140,7 @@ fn entry_json(entry: &LedgerEntry) -> Value {
         "loss": entry.loss.parse::<f64>().ok(),
         "norm": entry.norm,
         "weight": f64::from_bits(entry.weight_bits),
-        "sha256": hex::encode(&entry.digest),
+        "blake3": hex::encode(&entry.digest),
     })
 }
 
@@ -158,7 +159,7 @@ fn contribution_json(one: &Contribution) -> Value {
         "node": one.get_node_id(),
         "task": one.get_task_id(),
         "attempt": one.get_attempt(),
-        "sha256": hex::encode(one.get_digest()),
+        "blake3": hex::encode(one.get_digest()),
         "weight": one.get_weight(),
         "outcome": one.get_outcome(), "reason": one.get_reason(),
         "platform_fingerprint": String::from_utf8_lossy(one.get_platform_fingerprint()),

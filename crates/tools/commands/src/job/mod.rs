@@ -34,6 +34,7 @@ use raftgrid_terminal::output::{Output, ago, json_or_text, line};
 use serde_json::{Value, json};
 use structopt::StructOpt;
 
+use crate::audit::model_text;
 use crate::context::Context;
 use crate::task::brief::brief;
 use crate::task::{checkpoints, task_table};
@@ -300,14 +301,7 @@ fn training_lines(job: &JobMessage) -> Vec<(&'static str, String)> {
         ("machines", job.platform_difference.clone()),
         ("nondeterministic", job.nondeterministic_operation.clone()),
         ("quarantined", job.get_quarantined_nodes().join(", ")),
-        (
-            "model",
-            format!(
-                "version {}, SHA-256 {}",
-                job.get_model_version(),
-                hex::encode(job.get_model_digest())
-            ),
-        ),
+        ("model", model_text(job.model_version, &job.model_digest)),
     ]
 }
 

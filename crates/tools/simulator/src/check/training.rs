@@ -22,7 +22,7 @@ pub type Pair = (String, u64, u32);
 #[derive(Clone, Debug)]
 pub struct AckedGradient {
     pub pair: Pair,
-    /// SHA-256 of the gradient.
+    /// BLAKE3 of the gradient.
     pub digest: [u8; 32],
     /// Log position from which on the gradient is in the ledger.
     pub position: u64,
@@ -116,7 +116,8 @@ impl Training {
                         job.model_version
                     ));
                 }
-                if row.optimizer_state_digest != expected.states[expected.states.len() - 1] {
+                let state = views::find_artifact(rows, &job.optimizer_state_artifact)?;
+                if state.unwrap_or_default().blake3 != expected.states[expected.states.len() - 1] {
                     broken.push("its last state is not that of the undisturbed run".to_owned());
                 }
                 if scenario.has_output {
@@ -230,21 +231,7 @@ fn check_round(
             "a contribution differs from the computed gradient",
         );
     }
-    require(round.input_model_digest == expected.models[at], "it began with another model");
-    require(
-        round.model_digest == expected.models[at + 1],
-        "its model is not that of the undisturbed run",
-    );
-    require(
-        round.update_parts.is_empty() || round.model_blake3 == expected.blake3s[at],
-        "its model has another BLAKE3",
-    );
-    let state =
-        at.checked_sub(1).map(|before| expected.states[before].to_vec()).unwrap_or_default();
-    require(
-        round.input_optimizer_state_digest == state,
-        "it began with the state of another round",
-    );
+    require(round.model_blake3 == expected.blake3s[at], "it began with another model");
     let inputs = views::expected_inputs_hash(rows, &scenario.name, number)?;
     require(
         inputs.is_some_and(|hash| round.inputs_hash == hash),

@@ -4,9 +4,9 @@ use raftgrid_controllers::{Action, Config, Control, Input};
 use raftgrid_proto::limits::ROUNDS_MAX;
 use raftgrid_proto::v1::{
     BeginArtifact, Command, Command_oneof_kind as Kind, CommandReply, CommitArtifact, CommitModel,
-    JobRow, Outcome, Receipt, SubmitJob,
+    ConfirmModel, JobRow, Outcome, Receipt, SubmitJob,
 };
-use raftgrid_state_machine::{MemRows, Table, apply, command, encode_batch, views};
+use raftgrid_state_machine::{MemRows, Table, UPDATE_KIND, apply, command, encode_batch, views};
 
 use super::costs::Costs;
 use crate::digest::sha256;
@@ -136,17 +136,43 @@ impl ControlPlane {
         }
     }
 
+    /// Begins a model or state without files, and returns its id.
+    fn begin_derived(&mut self, kind: &str) -> u64 {
+        let begin = BeginArtifact {
+            kind: kind.to_owned(),
+            total_bytes: 1,
+            derived: true,
+            job_id: JOB.to_owned(),
+            expires_ms: EPOCH_MS + self.now_ms + UPLOAD_EXPIRY_MS,
+            ..BeginArtifact::default()
+        };
+        self.propose(Kind::begin_artifact(begin)).number
+    }
+
     /// Returns the command for the model after a sealed round.
     pub(super) fn next_model(&mut self, round: u64) -> CommitModel {
-        let state = self.upload("state");
+        let job = views::job_row(&self.rows, JOB).expect(IN_MEMORY).unwrap_or_default();
+        let model_artifact = job.get_job().model_artifact.parse().unwrap_or(0);
+        let model = views::artifact_row(&self.rows, model_artifact).expect(IN_MEMORY);
+        let known = model.map(|model| model.digest).filter(|digest| !digest.is_empty());
+        let digest = known.unwrap_or_else(|| sha256(&round.to_le_bytes()).to_vec());
+        self.propose(Kind::confirm_model(ConfirmModel {
+            job_id: JOB.to_owned(),
+            model_artifact,
+            sha256: digest.clone(),
+            blake3: digest.clone(),
+            ..ConfirmModel::default()
+        }));
         let inputs_hash = views::expected_inputs_hash(&self.rows, JOB, round).expect(IN_MEMORY);
         CommitModel {
+            job_id: JOB.to_owned(),
             version: round + 1,
             inputs_hash: inputs_hash.unwrap_or_default().to_vec(),
-            optimizer_state_artifact: state.artifact_id,
-            optimizer_state_digest: state.receipts[0].digest.clone(),
-            optimizer_state_receipts: state.receipts,
-            ..self.first_model()
+            update_parts: vec![self.upload(UPDATE_KIND)].into(),
+            update_digest: digest,
+            model_artifact: self.begin_derived("model"),
+            optimizer_state_artifact: self.begin_derived("state"),
+            ..CommitModel::default()
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use raftgrid_aggregation::slices::SliceCall;
 use raftgrid_replica::limits::HOLDER_SILENCE_MS;
-use raftgrid_replica::ports::CallError;
+use raftgrid_replica::ports::{CallError, DataPlane};
 
 use super::World;
 use super::event::Event;
@@ -29,6 +29,7 @@ impl World {
                 PeerRequest::Propose(_) => "forwarded",
                 PeerRequest::PutFragment { .. } => "fragment sent",
                 PeerRequest::GetFragment { .. } => "fragment asked",
+                PeerRequest::StartCheckpoint { .. } => "checkpoint asked",
                 PeerRequest::Slice(ref call) if matches!(call.1, SliceCall::Sum(_)) => "sum asked",
                 PeerRequest::Slice(_) => "slice asked",
             });
@@ -125,6 +126,10 @@ impl World {
                 }
                 PeerRequest::GetFragment { artifact_id, fragment } => {
                     reply(read_fragment(&live.stepped.replica, artifact_id, fragment));
+                }
+                PeerRequest::StartCheckpoint { job_id, model_artifact } => {
+                    live.stepped.replica.start_checkpoint(&job_id, model_artifact);
+                    reply(Ok(PeerResponse::CheckpointStarted));
                 }
                 PeerRequest::Slice(_) => unreachable!("it goes to a worker"),
             }

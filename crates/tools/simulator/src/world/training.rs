@@ -14,7 +14,7 @@ use raftgrid_state_machine::{has_files, views};
 use super::World;
 use crate::check::training::AckedGradient;
 use crate::check::violation::Violation;
-use crate::digest::sha256;
+use crate::digest::are_bytes_of;
 use crate::disk::{Crash, SimDisk};
 use crate::node::BLOBS;
 use crate::ports::download_all;
@@ -180,7 +180,7 @@ impl World {
                     let read = replica
                         .open_artifact(&name)
                         .and_then(|mut download| download_all(download.as_mut()));
-                    let right = read.as_ref().is_ok_and(|bytes| row.digest == sha256(bytes));
+                    let right = read.as_ref().is_ok_and(|bytes| are_bytes_of(&row, bytes));
                     if !right {
                         let why =
                             read.err().map_or("other bytes".to_owned(), |error| error.to_string());
@@ -239,5 +239,5 @@ fn is_durable(disk: &SimDisk, row: &ArtifactRow) -> bool {
         return false;
     };
     Footer::decode(footer)
-        .is_ok_and(|footer| footer.digest == sha256(data) && row.digest == footer.digest)
+        .is_ok_and(|footer| are_bytes_of(row, data) && row.file_digest() == footer.digest)
 }

@@ -50,9 +50,22 @@ struct Script {
     cut_model_at: Option<usize>,
     /// Each request for a model or another part.
     model_requests: Vec<(ModelPart, u64)>,
-    /// By version: the update, and the model that it should make.
-    updates: BTreeMap<u64, (Vec<u8>, Vec<u8>)>,
+    /// By version: the update, and what a replica says about it.
+    updates: BTreeMap<u64, (Vec<u8>, ModelChunk)>,
     state: Vec<u8>,
+}
+
+fn blake3(bytes: &[u8]) -> Vec<u8> {
+    raftgrid_os::digest::Hasher::blake3().digest_with(bytes).to_vec()
+}
+
+/// Identifies a model in these tests. The cluster does so only for model 0.
+fn model_id(model: &[u8]) -> Vec<u8> {
+    Sha256::digest(model).to_vec()
+}
+
+fn head_of_model(model: &[u8]) -> ModelChunk {
+    ModelChunk { model_id: model_id(model), model_blake3: blake3(model), ..Default::default() }
 }
 
 #[derive(Default)]
@@ -125,20 +138,19 @@ impl ControlPlane for FakeControlPlane {
             script.model_requests.push((request.part, request.version));
             script.model_offsets.push(request.get_offset());
             let found = match request.part {
-                MODEL => Some((script.model.clone(), Vec::new())),
-                STATE => Some((script.state.clone(), Vec::new())),
+                MODEL => Some((script.model.clone(), head_of_model(&script.model))),
+                STATE => Some((script.state.clone(), ModelChunk::default())),
                 UPDATE => script.updates.get(&request.version).cloned(),
                 ModelPart::PART_UPDATE_SLICES => None,
             };
             let is_found = found.is_some();
             (found, script.cut_model_at.take(), script.break_model_at.pop_front_if(|_| is_found))
         });
-        let (model, result) =
+        let (model, head) =
             found.ok_or_else(|| ControlPlaneError::NotFound("no update".to_owned()))?;
         let end = cut.or(breaks).unwrap_or(model.len());
         for (offset, data, crc32c) in chunks(&model[..end], request.get_offset()) {
-            let mut chunk =
-                ModelChunk { offset, crc32c, data: data.to_vec(), ..Default::default() };
+            let mut chunk = ModelChunk { offset, crc32c, data: data.to_vec(), ..head.clone() };
             let algorithm = "sgd".to_owned();
             chunk.set_optimizer(Optimizer {
                 algorithm,
@@ -146,13 +158,9 @@ impl ControlPlane for FakeControlPlane {
                 momentum: 0.5,
                 ..Optimizer::default()
             });
-            chunk.set_model_digest(Sha256::digest(&result).to_vec());
-            chunk.set_model_blake3(
-                raftgrid_os::digest::Hasher::blake3().digest_with(&result).to_vec(),
-            );
             chunk.set_version(request.get_version());
             chunk.set_total_bytes(model.len() as u64);
-            chunk.set_digest(Sha256::digest(&model).to_vec());
+            chunk.set_blake3(blake3(&model));
             if sink(&chunk)? == Fetch::Enough {
                 break;
             }
@@ -313,9 +321,10 @@ impl Fixture {
         get_model(&self.client, version, offset)
     }
 
-    /// Tells the worker the digest of a version, as a step does.
+    /// Tells the worker which model a version is, as a step does.
     fn announce(&self, version: u64, model: &[u8]) {
-        self.task.remember_model(version, &Sha256::digest(model));
+        let step = ShardStep { round: version, model_id: model_id(model), ..Default::default() };
+        self.task.note_step(&step);
     }
 
     fn acks(&self) -> Vec<serde_json::Value> {
@@ -366,7 +375,7 @@ fn a_gradient_is_sent_with_the_lease_of_its_task_and_its_ack_is_written() {
     });
     let noted = fixture.acks();
     assert_eq!(noted.len(), 1);
-    let digest = hex::encode(&Sha256::digest(&body));
+    let digest = hex::encode(&blake3(&body));
     assert_eq!(
         (&noted[0]["round"], &noted[0]["shard"], &noted[0]["outcome"]),
         (&4.into(), &2.into(), &"ACCEPTED".into())
@@ -469,7 +478,7 @@ fn a_model_is_fetched_once_and_can_be_read_from_any_offset() {
     assert!(first == model);
     let rest = fixture.model(3, 1_000_000).expect("streamed");
     assert_eq!((rest[0].get_offset(), rest[0].get_version()), (1_000_000, 3));
-    assert_eq!(rest[0].get_digest(), Sha256::digest(&model).as_slice());
+    assert_eq!(rest[0].model_blake3, blake3(&model));
     assert!(
         rest.iter()
             .flat_map(|chunk| chunk.get_data().to_vec())
@@ -538,7 +547,7 @@ fn a_process_that_can_open_files_gets_the_place_of_the_model() {
         (head.get_version(), head.get_total_bytes(), head.get_data().len()),
         (3, 2_300_000, 0)
     );
-    assert_eq!(head.get_digest(), Sha256::digest(&model).as_slice());
+    assert_eq!(head.model_blake3, blake3(&model));
     assert!(whole(&mut sealed::open(&place).expect("it is sealed")) == model);
     // A process that can't open files gets the same bytes in a stream.
     assert!(
@@ -606,7 +615,7 @@ fn a_gradient_can_be_sent_in_a_sealed_file() {
                 (head.get_lease_epoch(), head.get_shard(), head.get_total_bytes()),
                 (77, 2, 1_200_000)
             );
-            assert_eq!(head.get_digest(), Sha256::digest(&body).as_slice());
+            assert_eq!(head.blake3, blake3(&body));
             assert!(*sent == body);
         }
         assert_eq!(script.gradients.len(), 2);
@@ -631,9 +640,8 @@ fn an_incomplete_model_is_fetched_again_and_a_wrong_one_is_never_served() {
         .collect();
     assert!(got == model);
     fixture.control_plane.change(|script| assert_eq!(script.model_fetches, 2));
-    // The assignment announced another digest than the model has. The task API retries until the
-    // task loses its lease.
-    fixture.task.remember_model(4, &[9; 32]);
+    // The step has announced another model. The task API retries until the task loses its lease.
+    fixture.announce(4, b"another model");
     let task = fixture.task.clone();
     let client = fixture.client.clone();
     std::thread::scope(|scope| {
@@ -650,7 +658,7 @@ fn an_incomplete_model_is_fetched_again_and_a_wrong_one_is_never_served() {
 fn shards_are_requested_with_the_task_s_lease_until_a_leader_answers() {
     let fixture = fixture();
     let mut response = NextShardsResponse::new();
-    let step = ShardStep { round: 4, model_digest: vec![5; 32], ..Default::default() };
+    let step = ShardStep { round: 4, model_id: vec![5; 32], ..Default::default() };
     response.mut_steps().push(step);
     fixture.control_plane.change(|script| {
         script
@@ -663,7 +671,7 @@ fn shards_are_requested_with_the_task_s_lease_until_a_leader_answers() {
         .unary_call(&NEXT_SHARDS.method, &request, with_token("secret"))
         .expect("answered");
     assert_eq!(got.get_steps().len(), 1);
-    assert_eq!(fixture.task.model_digest(4), Some(vec![5; 32]));
+    assert_eq!(fixture.task.announced_model(4).expect("it was announced").id, [5; 32]);
     fixture.control_plane.change(|script| {
         assert_eq!(script.asked_shards.len(), 2);
         let asked = &script.asked_shards[0];

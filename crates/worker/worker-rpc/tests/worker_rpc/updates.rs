@@ -1,6 +1,7 @@
 //! The worker computes the next model from an update, instead of fetching all of it.
 
 use super::*;
+use raftgrid_aggregation::slices::{hash_of, update_digest};
 use raftgrid_rpc::sink::OpenStream;
 
 /// Returns the canonical file of a tensor with one value.
@@ -19,6 +20,23 @@ fn model_after(updates: u64) -> Vec<u8> {
     )
 }
 
+/// Returns what a replica says about the update that makes this version. The ledger has the hash
+/// of the update, and none of the model.
+fn head_of_update(version: u64) -> ModelChunk {
+    let piece = SlicePiece {
+        encoding: PieceEncoding::PIECE_F32,
+        values: 1.0_f32.to_le_bytes().to_vec(),
+        ..SlicePiece::default()
+    };
+    let slice = Slice { pieces: vec![piece].into(), ..Slice::default() };
+    ModelChunk {
+        base_model_id: model_id(&model_after(version - 1)),
+        model_id: model_id(&model_after(version)),
+        update_digest: update_digest(&[hash_of(&slice)]).to_vec(),
+        ..ModelChunk::default()
+    }
+}
+
 /// Lets the process of the task API offer the model `first`.
 fn offer_first(fixture: Fixture, first: &[u8]) -> Fixture {
     let (mut sender, receiver) =
@@ -30,7 +48,7 @@ fn offer_first(fixture: Fixture, first: &[u8]) -> Fixture {
     }
     block_on(sender.close()).expect("open");
     assert!(block_on(receiver).expect("acknowledged").get_success());
-    let updates = (1..=12).map(|version| (version, (tensor("w", 1.0), model_after(version))));
+    let updates = (1..=12).map(|version| (version, (tensor("w", 1.0), head_of_update(version))));
     fixture.control_plane.change(|script| script.updates = updates.collect());
     fixture
 }
@@ -83,10 +101,33 @@ fn the_whole_model_is_fetched_if_an_update_is_missing_or_gives_other_bytes() {
         fixture.control_plane.change(|script| {
             script.model = model_after(1);
             script.updates =
-                update.map(|update| (1, (update, model_after(1)))).into_iter().collect();
+                update.map(|update| (1, (update, head_of_update(1)))).into_iter().collect();
         });
         assert_eq!(requests_for(&fixture, 1, &model_after(1)), [(UPDATE, 1), (MODEL, 1)]);
     }
+}
+
+#[test]
+fn the_whole_model_is_fetched_if_the_computed_one_is_not_the_confirmed_one() {
+    let fixture = offer_first(fixture(), &model_after(0));
+    let confirmed = tensor("w", 7.0);
+    fixture.control_plane.change(|script| {
+        let (_, head) = script.updates.get_mut(&1).expect("it has updates");
+        head.model_id = model_id(&confirmed);
+        head.model_blake3 = blake3(&confirmed);
+        script.model = confirmed.clone();
+    });
+    assert_eq!(requests_for(&fixture, 1, &confirmed), [(UPDATE, 1), (MODEL, 1)]);
+}
+
+#[test]
+fn a_gradient_names_the_model_that_its_process_has_got() {
+    let fixture = offer_first(fixture(), &model_after(0));
+    requests_for(&fixture, 3, &model_after(3));
+    requests_for(&fixture, 4, &model_after(4));
+    fixture.send(gradient(&tensor("w", 1.0))).expect("acknowledged");
+    let named = fixture.control_plane.change(|script| script.gradients[0].0.model_blake3.clone());
+    assert_eq!(named, blake3(&model_after(4)));
 }
 
 #[test]

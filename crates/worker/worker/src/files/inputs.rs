@@ -247,12 +247,13 @@ impl Inputs {
     ) -> Result<Arc<Input>, SetupError> {
         let readers = request.user.map(|user| user.gid);
         let is_folder = request.is_folder(info);
-        let key = format!(
-            "{} {readers:?} {is_folder} {} {}",
-            request.group,
-            hex::encode(&info.digest),
-            request.name
-        );
+        // A derived model may have no SHA-256 yet.
+        let content = if info.digest.is_empty() {
+            info.artifact_id.clone()
+        } else {
+            hex::encode(&info.digest)
+        };
+        let key = format!("{} {readers:?} {is_folder} {content} {}", request.group, request.name);
         let key = hex::encode(&Sha256::digest(key)[..16]);
         let slot = self.slots.lock().entry(key.clone()).or_default().clone();
         let mut slot = loop {
@@ -358,7 +359,7 @@ fn download(
             .control_plane
             .get_artifact(&info.artifact_id, &mut Download(&mut file, request.control))
     })?;
-    if digest != info.digest {
+    if !info.digest.is_empty() && digest != info.digest {
         let why = format!("input `{}`: the cluster sent other bytes than it named", request.name);
         return Err(SetupError::new(exit_code::TRY_AGAIN, why));
     }

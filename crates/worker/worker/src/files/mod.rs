@@ -9,6 +9,7 @@ pub(crate) mod leftovers;
 pub(crate) mod logs;
 pub mod model_cache;
 mod model_files;
+mod model_update;
 pub(crate) mod output_files;
 pub(crate) mod outputs;
 pub(crate) mod packages;

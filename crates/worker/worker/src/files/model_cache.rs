@@ -1,74 +1,68 @@
-//! Cache of models on this machine. Each model is made once, however many processes need it, and
-//! verified.
+//! Cache of models on this machine. Each model is made once, however many processes need it.
 //!
 //! The worker computes a model from the one before it and the update of the round (decision 0067).
-//! It downloads a whole model only if that isn't possible.
+//! It downloads a whole model only if that isn't possible. Usually no replica has computed the
+//! model, so each gradient names its BLAKE3, and the ledger compares them (decision 0088).
 
 use std::collections::BTreeMap;
 use std::fs::Permissions;
-use std::io::Read;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raftgrid_aggregation::slices::SliceClient;
-use raftgrid_aggregation::{Layout, model_layout};
+use raftgrid_aggregation::{Layout, Source, SourceError, model_layout};
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::v1::ModelPart;
 use slog::{Logger, warn};
 
 use super::model_files::{Download, ModelFiles, TensorFile, head_of};
+use super::model_update::ModelUpdate;
 use super::sealed;
 use crate::control_plane::{ControlPlane, ControlPlaneError};
-use crate::holder::CachedSums;
 use crate::limits::{JOBS_WITH_MODELS_MAX, MODELS_KEPT, UPDATES_CHAINED_MAX};
-use crate::table::TaskContext;
+use crate::parallel::blake3_of;
+use crate::table::{ModelId, TaskContext};
 
-/// Identifies a model of a job. The version alone doesn't, because a restored cluster can compute
-/// it again with other bytes.
-#[derive(Clone, Debug)]
-pub struct ModelId {
-    version: u64,
-    /// SHA-256.
-    digest: Vec<u8>,
-}
-
-impl ModelId {
-    /// Identifies a version, or the newest one if `version` is `None`. Asks the cluster, unless a
-    /// step of this attempt has announced the digest.
-    pub fn resolve(
-        task: &TaskContext,
-        version: Option<u64>,
-        control_plane: &dyn ControlPlane,
-    ) -> Result<Self, ControlPlaneError> {
-        if let Some(version) = version
-            && let Some(digest) = task.model_digest(version)
-        {
-            return Ok(Self { version, digest });
-        }
-        let head = head_of(task, version, control_plane)?;
-        Ok(Self { version: head.version, digest: head.digest })
+/// Identifies a version, or the newest one if `version` is `None`. Asks the cluster, unless a step
+/// of this attempt has announced the model.
+pub fn resolve(
+    task: &TaskContext,
+    version: Option<u64>,
+    control_plane: &dyn ControlPlane,
+) -> Result<ModelId, ControlPlaneError> {
+    if let Some(announced) = version.and_then(|version| task.announced_model(version)) {
+        return Ok(announced);
     }
+    let head = head_of(task, version, control_plane)?;
+    Ok(ModelId { version: head.version, id: head.model_id, blake3: head.model_blake3 })
 }
 
-/// A model whose content was verified.
+/// A complete model, which no longer changes.
 #[derive(Clone, Debug)]
 pub struct CachedModel {
     pub version: u64,
-    /// SHA-256.
-    pub digest: Vec<u8>,
+    /// See `ShardStep::model_id`.
+    pub id: Vec<u8>,
+    /// Of the file on this machine.
+    pub blake3: [u8; 32],
     tensors: TensorFile,
     /// Whether processes may open the file, because it is sealed or read-only.
     is_shared: bool,
 }
 
 impl CachedModel {
-    fn new(version: u64, digest: Vec<u8>, tensors: TensorFile) -> Self {
+    fn new(version: u64, id: Vec<u8>, tensors: TensorFile) -> Result<Self, SourceError> {
         // A file on disk can't be sealed.
         let is_shared = sealed::seal(&tensors.file).is_ok()
             || tensors.file.set_permissions(Permissions::from_mode(0o400)).is_ok();
-        Self { version, digest, tensors, is_shared }
+        Ok(Self { version, id, blake3: blake3_of(&tensors)?, tensors, is_shared })
+    }
+
+    /// Returns whether it has this BLAKE3, or that is empty because the cluster doesn't know it.
+    fn may_have(&self, blake3: &[u8]) -> bool {
+        blake3.is_empty() || self.blake3 == blake3
     }
 
     pub fn total_bytes(&self) -> u64 {
@@ -93,7 +87,6 @@ impl CachedModel {
     }
 }
 
-#[derive(Clone)]
 struct Entry {
     model: CachedModel,
     /// The optimizer's state. Only the newest model that this worker has computed has one.
@@ -107,6 +100,14 @@ type JobKey = (String, String, i64);
 
 fn key_of(task: &TaskContext) -> JobKey {
     (task.group.clone(), task.job_id.clone(), task.job_created_at_ms)
+}
+
+fn unreadable(error: SourceError) -> ControlPlaneError {
+    ControlPlaneError::Internal(error.to_string())
+}
+
+fn damaged() -> ControlPlaneError {
+    ControlPlaneError::Unavailable("the download doesn't match its digest".to_owned())
 }
 
 /// The cache.
@@ -137,7 +138,7 @@ impl Models {
         })
     }
 
-    /// Returns the model of the task's job that has this version and digest. Blocks.
+    /// Returns this model of the task's job. Blocks.
     pub fn get(
         &self,
         task: &TaskContext,
@@ -145,7 +146,7 @@ impl Models {
         control_plane: &dyn ControlPlane,
     ) -> Result<CachedModel, ControlPlaneError> {
         let version = id.version;
-        let is_right = |entry: &Entry| entry.model.digest == id.digest;
+        let is_right = |entry: &Entry| entry.model.id == id.id && entry.model.may_have(&id.blake3);
         let recent =
             (key_of(task), version.saturating_sub(UPDATES_CHAINED_MAX))..(key_of(task), version);
         let recent: Vec<Slot> =
@@ -155,11 +156,10 @@ impl Models {
         if let Some(entry) = slot.as_ref().filter(|entry| is_right(entry)) {
             return Ok(entry.model.clone());
         }
-        let base = recent.iter().rev().find_map(|slot| slot.lock().clone());
-        let entry = match base
-            .map(|base| self.compute(task, base, version, control_plane))
-            .transpose()
-        {
+        // If this machine has computed other bytes before, it would do so again.
+        let base = recent.iter().rev().find(|base| slot.is_none() && base.lock().is_some());
+        let computed = base.map(|base| self.compute(task, base, version, control_plane));
+        let entry = match computed.transpose().map(Option::flatten) {
             Ok(Some(entry)) if is_right(&entry) => entry,
             Err(error @ (ControlPlaneError::Unavailable(_) | ControlPlaneError::StaleLease(_))) => {
                 return Err(error);
@@ -180,7 +180,7 @@ impl Models {
         };
         if !is_right(&entry) {
             return Err(ControlPlaneError::Unavailable(format!(
-                "model {version} doesn't have the digest of its step"
+                "model {version} is not the one that its step names"
             )));
         }
         reach(Point::ModelFetched);
@@ -193,68 +193,78 @@ impl Models {
     }
 
     /// Keeps the first model that a process has made and the job has accepted, so that it needn't
-    /// be downloaded. `body` must have this SHA-256. Does nothing if the cache has versions of the
+    /// be downloaded. `file` must have this SHA-256. Does nothing if the cache has versions of the
     /// job.
     pub fn keep_first(
         &self,
         task: &TaskContext,
-        total_bytes: u64,
-        digest: &[u8],
-        body: &mut dyn Read,
-    ) -> std::io::Result<()> {
+        sha256: &[u8],
+        file: &dyn Source,
+    ) -> Result<(), SourceError> {
         let of_job = (key_of(task), 0)..=(key_of(task), u64::MAX);
         if self.slots.lock().range(of_job).next().is_some() {
             return Ok(());
         }
         let slot = self.slot(&key_of(task), 0);
         let mut slot = slot.lock();
-        let model = CachedModel::new(0, digest.to_vec(), self.files.copy(total_bytes, body)?);
+        let model = CachedModel::new(0, sha256.to_vec(), self.files.copy(file)?)?;
         *slot = Some(Entry { model, state: None });
         Ok(())
     }
 
-    /// Applies the updates after `base`, up to `version`.
+    /// Applies the updates after the model in `base`, up to `version`. Returns `None` if they
+    /// belong to other models, or give other bytes than the cluster knows.
     fn compute(
         &self,
         task: &TaskContext,
-        base: Entry,
+        base: &Slot,
         version: u64,
         control_plane: &dyn ControlPlane,
-    ) -> Result<Entry, ControlPlaneError> {
-        let download = |part, version| self.files.download(task, part, version, control_plane);
-        (base.model.version..version).try_fold(base, |Entry { model, state }, before| {
-            let holder = task.holder.as_ref().filter(|holder| holder.exchanges_slices());
-            let slices =
-                holder.and_then(|_| download(ModelPart::PART_UPDATE_SLICES, before + 1).ok());
-            let is_sliced = slices.is_some();
-            let sums =
-                holder.map(|holder| CachedSums { holder, others: self.aggregators.as_ref() });
-            // The update comes before the state, which is of no use without it.
-            let update = slices.map_or_else(|| download(ModelPart::PART_UPDATE, before + 1), Ok)?;
-            let state = match state {
-                None if before > 0 => Some(download(ModelPart::PART_OPTIMIZER_STATE, before)?.file),
-                state => state,
-            };
-            let apply = |update: Download, aggregators| -> Result<Entry, ControlPlaneError> {
-                let (next, state) =
-                    self.files.apply(&model.tensors, state.as_ref(), &update, aggregators)?;
-                Ok(Entry {
-                    model: CachedModel::new(before + 1, update.head.model_digest, next),
-                    state: Some(state),
-                })
-            };
-            match apply(
-                update,
-                sums.as_ref().filter(|_| is_sliced).map(|sums| sums as &dyn SliceClient),
-            ) {
-                Err(error) if is_sliced => {
-                    warn!(self.logger, "failed to get an update from other workers; downloading it";
-                        "job" => &task.job_id, "cause" => %error);
-                    apply(download(ModelPart::PART_UPDATE, before + 1)?, None)
-                }
-                applied => applied,
-            }
-        })
+    ) -> Result<Option<Entry>, ControlPlaneError> {
+        let mut base = base.lock();
+        let Some(base) = base.as_mut() else { return Ok(None) };
+        let mut newest = self.next(task, base, control_plane)?;
+        while let Some(entry) = newest.as_mut().filter(|entry| entry.model.version < version) {
+            newest = self.next(task, entry, control_plane)?;
+        }
+        Ok(newest)
+    }
+
+    /// Applies one update. The result takes the optimizer's state of `base`.
+    fn next(
+        &self,
+        task: &TaskContext,
+        base: &mut Entry,
+        control_plane: &dyn ControlPlane,
+    ) -> Result<Option<Entry>, ControlPlaneError> {
+        let before = base.model.version;
+        // The update comes before the state, which is of no use without it.
+        let update = ModelUpdate::find(&self.files, task, before + 1, control_plane)?;
+        if update.head().base_model_id != base.model.id {
+            return Ok(None);
+        }
+        let state = match base.state.take() {
+            None if before > 0 => Some(self.download_state(task, before, control_plane)?),
+            state => state,
+        };
+        let aggregators = self.aggregators.as_ref();
+        let applied = update.apply(&base.model.tensors, state, aggregators, &self.logger)?;
+        let id = update.head().model_id.clone();
+        let model = CachedModel::new(before + 1, id, applied.model).map_err(unreadable)?;
+        let is_right = model.may_have(&update.head().model_blake3);
+        Ok(is_right.then_some(Entry { model, state: Some(applied.state) }))
+    }
+
+    fn download_state(
+        &self,
+        task: &TaskContext,
+        version: u64,
+        control_plane: &dyn ControlPlane,
+    ) -> Result<TensorFile, ControlPlaneError> {
+        let Download { head, file } =
+            self.files.download(task, ModelPart::PART_OPTIMIZER_STATE, version, control_plane)?;
+        let is_intact = head.blake3 == blake3_of(&file).map_err(unreadable)?;
+        is_intact.then_some(file).ok_or_else(damaged)
     }
 
     fn download(
@@ -265,7 +275,9 @@ impl Models {
     ) -> Result<Entry, ControlPlaneError> {
         let Download { head, file } =
             self.files.download(task, ModelPart::PART_MODEL, version, control_plane)?;
-        Ok(Entry { model: CachedModel::new(version, head.digest, file), state: None })
+        let model = CachedModel::new(version, head.model_id, file).map_err(unreadable)?;
+        let is_intact = head.model_blake3 == model.blake3;
+        is_intact.then_some(Entry { model, state: None }).ok_or_else(damaged)
     }
 
     fn slot(&self, job: &JobKey, version: u64) -> Slot {

@@ -1,25 +1,25 @@
 //! Makes the files of models on this machine: by a download, or by applying the update of a round.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use protobuf::Message;
-use raftgrid_aggregation::slices::SliceClient;
-use raftgrid_aggregation::{Outputs, RoundRule, Sink, Source, SourceError, apply_update};
-use raftgrid_base::panics::contain;
-use raftgrid_os::digest::Hasher;
+use raftgrid_aggregation::slices::{ApplyPlan, SliceHash, update_digest};
+use raftgrid_aggregation::{
+    Inputs, Outputs, ServerOptimizer, Sink, Source, SourceError, TrainError,
+};
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES_MAX};
-use raftgrid_proto::v1::{Combine, ModelChunk, ModelPart, ModelRequest, UpdateSlices};
+use raftgrid_proto::v1::{ModelChunk, ModelPart, ModelRequest};
 
 use super::{folders, sealed};
 use crate::control_plane::{ControlPlane, ControlPlaneError, Fetch};
 use crate::limits::{FETCH_RETRIES_MAX, FETCH_RETRY_PAUSE_MS, MODEL_IN_MEMORY_BYTES_MAX};
+use crate::parallel::{threads_for, try_map};
 use crate::table::TaskContext;
-use crate::update_slices;
+use crate::update_slices::HashedSlice;
 
 /// A complete model, update or optimizer state. It has no name, so a crash leaves nothing behind.
 #[derive(Clone, Debug)]
@@ -38,7 +38,18 @@ impl Source for TensorFile {
     }
 }
 
-/// A complete file. It has the digest in its `head`, unless it is an update.
+/// Each thread writes through a clone of its own.
+impl Sink for TensorFile {
+    fn begin(&mut self, total_bytes: u64) -> Result<(), SourceError> {
+        self.file.set_len(total_bytes).map_err(SourceError::new)
+    }
+
+    fn write_at(&mut self, offset: u64, data: &[u8]) -> Result<(), SourceError> {
+        self.file.write_all_at(data, offset).map_err(SourceError::new)
+    }
+}
+
+/// A complete file. Only the checksums of its chunks were verified.
 pub(super) struct Download {
     /// The first chunk, without its data.
     pub head: ModelChunk,
@@ -50,53 +61,28 @@ pub(super) struct ModelFiles {
     folder: PathBuf,
 }
 
-/// A file that is being written.
-struct Writer<'a> {
-    files: &'a ModelFiles,
-    file: Option<TensorFile>,
-    /// For a file that is written in order.
-    hash: Option<Hasher>,
+/// The results of an update.
+pub(super) struct Applied {
+    pub model: TensorFile,
+    pub state: TensorFile,
+    /// Of the slices that were applied.
+    pub update_digest: [u8; 32],
 }
 
-impl Writer<'_> {
-    fn create(&mut self, total_bytes: u64) -> io::Result<()> {
-        let in_memory =
-            if total_bytes <= MODEL_IN_MEMORY_BYTES_MAX { sealed::create().ok() } else { None };
-        let file = in_memory.map_or_else(|| tempfile::tempfile_in(&self.files.folder), Ok)?;
-        self.file = Some(TensorFile { file: Arc::new(file), total_bytes });
-        Ok(())
-    }
-
-    fn write(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.hash.iter_mut().for_each(|hash| hash.update(data));
-        self.file.as_ref().ok_or(io::ErrorKind::NotFound)?.file.write_all_at(data, offset)
-    }
-
-    /// Returns `None` if the file was never created, or was hashed and has another digest.
-    fn finish(self, digest: &[u8]) -> Option<TensorFile> {
-        self.file.filter(|_| self.hash.is_none_or(|hash| hash.digest() == digest))
-    }
-}
-
-impl Sink for Writer<'_> {
-    fn begin(&mut self, total_bytes: u64) -> Result<(), SourceError> {
-        self.create(total_bytes).map_err(SourceError::new)
-    }
-
-    fn write_at(&mut self, offset: u64, data: &[u8]) -> Result<(), SourceError> {
-        self.write(offset, data).map_err(SourceError::new)
-    }
-}
+/// Returns a slice of an update. Several threads call it, for slices in about their order.
+pub(super) type SliceSource<'a> =
+    dyn Fn(&ApplyPlan, usize) -> Result<HashedSlice, TrainError> + Sync + 'a;
 
 fn is_same(head: &ModelChunk, other: &ModelChunk) -> bool {
-    (head.version, head.total_bytes, &head.digest)
-        == (other.version, other.total_bytes, &other.digest)
+    (head.version, head.total_bytes, &head.digest, &head.blake3)
+        == (other.version, other.total_bytes, &other.digest, &other.blake3)
 }
 
 /// A download that several streams may continue.
 struct Transfer<'a> {
-    writer: Writer<'a>,
-    head: Option<ModelChunk>,
+    files: &'a ModelFiles,
+    /// `None` before the first chunk.
+    download: Option<Download>,
     received: u64,
     /// The bytes so far are useless.
     is_spoiled: bool,
@@ -107,11 +93,13 @@ impl Transfer<'_> {
         let disk_error = |error: io::Error| {
             ControlPlaneError::Internal(format!("failed to store a model: {error}"))
         };
-        if self.head.is_none() {
-            self.writer.create(chunk.total_bytes).map_err(disk_error)?;
-        }
-        let head =
-            self.head.get_or_insert_with(|| ModelChunk { data: Vec::new(), ..chunk.clone() });
+        let Download { head, file } = match &mut self.download {
+            Some(download) => download,
+            empty => empty.insert(Download {
+                head: ModelChunk { data: Vec::new(), ..chunk.clone() },
+                file: self.files.create(chunk.total_bytes).map_err(disk_error)?,
+            }),
+        };
         let end = self.received + chunk.data.len() as u64;
         if (begins_stream && !is_same(head, chunk))
             || end > head.total_bytes.min(ARTIFACT_BYTES_MAX)
@@ -121,7 +109,7 @@ impl Transfer<'_> {
                 "the model differs from its first chunk".to_owned(),
             ));
         }
-        self.writer.write(self.received, &chunk.data).map_err(disk_error)?;
+        file.file.write_all_at(&chunk.data, self.received).map_err(disk_error)?;
         self.received = end;
         Ok(())
     }
@@ -134,21 +122,25 @@ impl ModelFiles {
         Ok(Self { folder })
     }
 
-    fn writer(&self, hash: Option<Hasher>) -> Writer<'_> {
-        Writer { files: self, file: None, hash }
+    /// Returns an empty file that will get so many bytes.
+    fn create(&self, total_bytes: u64) -> io::Result<TensorFile> {
+        let in_memory =
+            if total_bytes <= MODEL_IN_MEMORY_BYTES_MAX { sealed::create().ok() } else { None };
+        let file = in_memory.map_or_else(|| tempfile::tempfile_in(&self.folder), Ok)?;
+        Ok(TensorFile { file: Arc::new(file), total_bytes })
     }
 
     /// Copies a file that was verified before.
-    pub(super) fn copy(&self, total_bytes: u64, body: &mut dyn Read) -> io::Result<TensorFile> {
-        let mut writer = self.writer(None);
+    pub(super) fn copy(&self, source: &dyn Source) -> Result<TensorFile, SourceError> {
+        let total_bytes = source.total_bytes();
+        let mut copy = self.create(total_bytes).map_err(SourceError::new)?;
         let mut buffer = vec![0; CHUNK_BYTES_MAX];
-        writer.create(total_bytes)?;
         for offset in (0..total_bytes).step_by(CHUNK_BYTES_MAX) {
             let data = &mut buffer[..(total_bytes - offset).min(CHUNK_BYTES_MAX as u64) as usize];
-            body.read_exact(data)?;
-            writer.write(offset, data)?;
+            source.read_at(offset, data)?;
+            copy.write_at(offset, data)?;
         }
-        Ok(writer.finish(&[]).expect("the file was created, and has no hash"))
+        Ok(copy)
     }
 
     /// Downloads a part of a version. If a stream breaks, the next one continues at the last byte
@@ -161,10 +153,7 @@ impl ModelFiles {
         control_plane: &dyn ControlPlane,
     ) -> Result<Download, ControlPlaneError> {
         let mut request = request_of(task, part, Some(version));
-        // The model that an update makes is checked instead.
-        let hash = (part != ModelPart::PART_UPDATE).then(Hasher::sha256);
-        let mut transfer =
-            Transfer { writer: self.writer(hash), head: None, received: 0, is_spoiled: false };
+        let mut transfer = Transfer { files: self, download: None, received: 0, is_spoiled: false };
         let mut retries = 0;
         loop {
             let mut begins = true;
@@ -188,50 +177,39 @@ impl ModelFiles {
             }
             request.set_offset(transfer.received);
         }
-        let wrong = || {
-            ControlPlaneError::Unavailable(
-                "the model doesn't match its digest, size or version".to_owned(),
-            )
+        let is_whole = |Download { head, .. }: &Download| {
+            head.total_bytes == transfer.received && head.version == version
         };
-        let is_right =
-            |head: &ModelChunk| head.total_bytes == transfer.received && head.version == version;
-        let head = transfer.head.filter(is_right).ok_or_else(wrong)?;
-        Ok(Download { file: transfer.writer.finish(&head.digest).ok_or_else(wrong)?, head })
+        transfer.download.filter(is_whole).ok_or_else(|| {
+            ControlPlaneError::Unavailable("the model doesn't match its size or version".to_owned())
+        })
     }
 
-    /// Returns the next model and state. Fails unless the model has the BLAKE3 that `update` names.
-    /// With `aggregators`, the download only says where the slices of the update are. Blocks.
+    /// Applies an update on all cores. It overwrites `state`, so that is lost after an error.
+    /// Blocks.
     pub(super) fn apply(
         &self,
         model: &TensorFile,
-        state: Option<&TensorFile>,
-        update: &Download,
-        aggregators: Option<&dyn SliceClient>,
-    ) -> Result<(TensorFile, TensorFile), ControlPlaneError> {
-        let head = &update.head;
-        let state = state.map(|state| state as &dyn Source);
-        let mut next_model = self.writer(Some(Hasher::blake3()));
-        let mut next_state = self.writer(None);
-        let applied = contain(|| {
-            let rule =
-                RoundRule::from_proto(head.get_optimizer(), &Combine::default(), head.version - 1)?;
-            let outputs = Outputs { model: &mut next_model, state: &mut next_state };
-            let Some(aggregators) = aggregators else {
-                return apply_update(model, state, &update.file, &rule.optimizer, outputs);
-            };
-            let mut bytes = vec![0; update.file.total_bytes as usize];
-            update.file.read_at(0, &mut bytes)?;
-            let slices = UpdateSlices::parse_from_bytes(&bytes).map_err(SourceError::new)?;
-            update_slices::apply((model, state), &rule, &slices, aggregators, outputs)
-        });
-        let failed = ControlPlaneError::Internal;
-        applied
-            .map_err(|panic| failed(panic.to_string()))?
-            .map_err(|error| failed(error.to_string()))?;
-        let next = next_model.finish(&head.model_blake3).zip(next_state.finish(&[]));
-        next.ok_or_else(|| {
-            failed(format!("this machine computes other bytes for model {}", head.version))
-        })
+        state: Option<TensorFile>,
+        optimizer: &ServerOptimizer,
+        slices: &SliceSource<'_>,
+    ) -> Result<Applied, TrainError> {
+        let inputs = || Inputs { model, state: state.as_ref().map(|state| state as &dyn Source) };
+        let plan = ApplyPlan::new(inputs(), optimizer)?;
+        let (model_bytes, state_bytes) = plan.output_bytes();
+        let create = |total_bytes| self.create(total_bytes).map_err(SourceError::new);
+        let mut next_model = create(model_bytes)?;
+        let mut next_state = state.clone().map_or_else(|| create(state_bytes), Ok)?;
+        plan.begin(&mut Outputs { model: &mut next_model, state: &mut next_state })?;
+        let apply_slice = |index: &usize| -> Result<SliceHash, TrainError> {
+            let HashedSlice { slice, hash } = slices(&plan, *index)?;
+            let outputs =
+                &mut Outputs { model: &mut next_model.clone(), state: &mut next_state.clone() };
+            plan.apply(*index, inputs(), &[(optimizer, &slice)], outputs).map(|()| hash)
+        };
+        let indices = Vec::from_iter(0..plan.slicing().count());
+        let hashes = try_map(&indices, threads_for(model_bytes), apply_slice)?;
+        Ok(Applied { model: next_model, state: next_state, update_digest: update_digest(&hashes) })
     }
 }
 

@@ -14,8 +14,8 @@ use crate::limits::INTERPRETER_PROBE_MS;
 use crate::process::output::one_line;
 
 /// Modules that `train` tasks need: the package raftgrid and its dependencies.
-pub(crate) const PACKAGES: [&str; 6] =
-    ["raftgrid", "numpy", "grpc", "google.protobuf", "safetensors", "google_crc32c"];
+pub(crate) const PACKAGES: [&str; 7] =
+    ["raftgrid", "numpy", "grpc", "google.protobuf", "safetensors", "google_crc32c", "blake3"];
 
 /// Searches the modules without importing them, because importing takes a second.
 const SCRIPT: &str = "\

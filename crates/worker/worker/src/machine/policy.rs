@@ -82,6 +82,13 @@ pub(crate) fn check(config: &WorkerConfig, candidate: &Candidate<'_>) -> Result<
     if candidate.spec.has_checkpoints() {
         return Err(refusal("accepts only listed code, and so no checkpoint folder".to_owned()));
     }
+    if let Some(input) = candidate.inputs.iter().find(|input| input.digest.is_empty()) {
+        return Err(refusal(format!(
+            "accepts only listed code, and the input `{}` has no SHA-256; download it, and store \
+             it as a file",
+            input.name
+        )));
+    }
     // It is read for each task, so a change needs no restart.
     let list = std::fs::read_to_string(path)
         .map_err(|error| refusal(format!("can't read its list of code: {error}")))?;

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use protobuf::Message;
 use raftgrid_controllers::{Action, AggregateError, Config, Control, Heartbeat, Input};
 use raftgrid_proto::v1::{
-    BeginArtifact, Command, Command_oneof_kind as Kind, CommandReply, CommitGradient, CommitModel,
-    ContributionRow, Goodput, GradientDescription, JobPhase, JobRow, JobSpec, Node, Optimizer,
-    Outcome, Receipt, ReportResult, RoundPhase, RoundRow, Start, SubmitJob, TaskRow, TaskSpec,
-    TaskStatus, TrainSpec, TrainerReady,
+    BeginArtifact, Command, Command_oneof_kind as Kind, CommandReply, CommitArtifact,
+    CommitGradient, CommitModel, ConfirmModel, ContributionRow, Goodput, GradientDescription,
+    JobPhase, JobRow, JobSpec, Node, Optimizer, Outcome, Receipt, RecodeArtifact, ReportResult,
+    RoundPhase, RoundRow, Start, SubmitJob, TaskRow, TaskSpec, TaskStatus, TrainSpec, TrainerReady,
 };
 use raftgrid_state_machine::{
     MemRows, RoundInputs, Rows, Table, apply, check_invariants, command, encode_batch,
@@ -21,6 +21,8 @@ use raftgrid_state_machine::{
 
 const CLUSTER_MS: u64 = 1_700_000_000_000;
 const STEP_MS: u64 = 10;
+/// Of each model and state.
+const MODEL_HASH: [u8; 32] = [7; 32];
 pub(crate) const SHARDS: u32 = 6;
 pub(crate) const ROUNDS: u64 = 12;
 
@@ -201,7 +203,9 @@ impl Cluster {
                     worker.trainers.remove(lease);
                 }
             }
-            Action::Checkpoint { .. } => unreachable!("no round has an update"),
+            Action::Checkpoint { job_id, model_artifact } => {
+                self.checkpoint(job_id, model_artifact)
+            }
             Action::Archive { .. } => {}
             Action::WakeAt(at) => assert!(at > self.now, "a step must not wake itself immediately"),
             Action::Explained { .. } | Action::KvLeaseTime { .. } => {
@@ -272,7 +276,7 @@ impl Cluster {
             }
             JobPhase::JOB_RUNNING => self.contribute(node_id, &task_id, epoch),
             JobPhase::JOB_PAUSED => {}
-            JobPhase::JOB_COMPLETED => {
+            JobPhase::JOB_STORING | JobPhase::JOB_COMPLETED => {
                 let report = ReportResult {
                     task_id,
                     epoch,
@@ -301,8 +305,51 @@ impl Cluster {
         (reply.number, vec![Receipt { node_id: 1, digest: digest.to_vec(), ..Receipt::default() }])
     }
 
+    fn derived_artifact(&mut self, kind: &str) -> u64 {
+        let begin = BeginArtifact {
+            kind: kind.into(),
+            total_bytes: 100,
+            derived: true,
+            job_id: "digits".into(),
+            expires_ms: CLUSTER_MS + self.now + 60_000,
+            ..BeginArtifact::default()
+        };
+        self.propose_one(Kind::begin_artifact(begin)).number
+    }
+
+    /// Stores a model and its state, if it is the newest one.
+    fn checkpoint(&mut self, job_id: String, model_artifact: u64) {
+        let job = self.job().take_job();
+        if job.model_artifact != model_artifact.to_string() {
+            return;
+        }
+        let state_artifact = job.optimizer_state_artifact.parse().expect("the job has a state");
+        for artifact_id in [state_artifact, model_artifact] {
+            let receipt = Receipt { node_id: 1, digest: MODEL_HASH.into(), ..Receipt::default() };
+            self.propose_one(Kind::recode_artifact(RecodeArtifact {
+                artifact_id,
+                generation: 64,
+                receipts: vec![receipt].into(),
+                file_digest: MODEL_HASH.into(),
+                ..RecodeArtifact::default()
+            }));
+        }
+        self.confirm(job_id, model_artifact);
+    }
+
+    fn confirm(&mut self, job_id: String, model_artifact: u64) {
+        let reply = self.propose_one(Kind::confirm_model(ConfirmModel {
+            job_id,
+            model_artifact,
+            sha256: MODEL_HASH.into(),
+            blake3: MODEL_HASH.into(),
+            ..ConfirmModel::default()
+        }));
+        assert_eq!(reply.outcome, Outcome::OK, "{}", reply.message);
+    }
+
     fn init_model(&mut self, task_id: &str, epoch: u64) {
-        let digest = vec![7; 32];
+        let digest = MODEL_HASH.to_vec();
         let (id, receipts) = self.artifact("model", &digest);
         let optimizer =
             Optimizer { algorithm: "sgd".into(), learning_rate: 0.1, ..Optimizer::default() };
@@ -400,6 +447,7 @@ impl Cluster {
 
     fn aggregate(&mut self, job_id: &str, round: u64) -> Result<Box<CommitModel>, String> {
         let job = self.job();
+        self.confirm(job_id.into(), job.get_job().model_artifact.parse().expect("it has a model"));
         let row = self
             .scan::<RoundRow>(Table::Round)
             .into_iter()
@@ -412,19 +460,15 @@ impl Cluster {
             .filter(|row| row.round == round)
             .collect();
         let hash = round_inputs_hash(&RoundInputs::from_rows(&job, &row, &contributions));
-        let optimizer_state_digest: Vec<u8> = hash.iter().map(|byte| byte ^ 0xff).collect();
-        let (model_artifact, model_receipts) = self.artifact("model", &hash);
-        let (optimizer_state_artifact, optimizer_state_receipts) =
-            self.artifact("state", &optimizer_state_digest);
+        let (artifact_id, receipts) = self.artifact("update", &hash);
+        let part = CommitArtifact { artifact_id, receipts: receipts.into(), ..Default::default() };
         Ok(Box::new(CommitModel {
             job_id: job_id.into(),
             version: round + 1,
-            model_artifact,
-            model_receipts: model_receipts.into(),
-            model_digest: hash.to_vec(),
-            optimizer_state_artifact,
-            optimizer_state_receipts: optimizer_state_receipts.into(),
-            optimizer_state_digest,
+            update_parts: vec![part].into(),
+            update_digest: hash.to_vec(),
+            model_artifact: self.derived_artifact("model"),
+            optimizer_state_artifact: self.derived_artifact("state"),
             inputs_hash: hash.to_vec(),
             ..CommitModel::default()
         }))
@@ -440,6 +484,7 @@ impl Cluster {
             if job.get_job().phase != JobPhase::JOB_INIT
                 && job.get_job().phase != JobPhase::JOB_RUNNING
                 && job.get_job().phase != JobPhase::JOB_PAUSED
+                && job.get_job().phase != JobPhase::JOB_STORING
                 && job.open_tasks == 0
             {
                 check_invariants(&self.rows).expect("the invariants hold");

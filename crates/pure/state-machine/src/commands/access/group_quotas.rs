@@ -74,6 +74,7 @@ pub(crate) fn finishes_work(kind: &Kind) -> bool {
         Kind::report_result(_)
         | Kind::commit_gradient(_)
         | Kind::commit_model(_)
+        | Kind::confirm_model(_)
         | Kind::update_checkpoints(_) => true,
         // A trainer may upload any number of states.
         Kind::begin_artifact(begin) => !begin.job_id.is_empty() && begin.kind != SHARD_STATE_KIND,

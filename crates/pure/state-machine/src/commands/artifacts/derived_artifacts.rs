@@ -4,12 +4,13 @@
 //! A lineage keeps its inputs, which may be derived too. Such a chain ends at a checkpoint: a model
 //! and a state with files. RecodeArtifact gives a derived artifact files, and so frees its inputs.
 
-use raftgrid_proto::v1::{ArtifactRow, ArtifactState, Lineage};
+use raftgrid_proto::v1::{ArtifactRow, ArtifactState, Lineage, Outcome};
 
 use crate::error::Fault;
 use crate::machine::Machine;
-use crate::reply::precondition;
+use crate::reply::{precondition, refuse};
 use crate::tables::{ArtifactReferences, ArtifactTable, Reference};
+use crate::text_limits::check_digest;
 
 /// Returns whether replicas store fragments or copies of the artifact. A derived one has none.
 pub fn has_files(row: &ArtifactRow) -> bool {
@@ -30,6 +31,9 @@ pub(crate) fn commit(
     mut row: ArtifactRow,
     lineage: &Lineage,
 ) -> Result<ArtifactRow, Fault> {
+    if !row.has_lineage() {
+        return Err(precondition(format!("artifact {} is not derived", row.artifact_id)));
+    }
     if row.state != ArtifactState::ARTIFACT_BEGUN {
         return Err(precondition(format!(
             "artifact {} is {:?}, and was not only begun",
@@ -43,6 +47,28 @@ pub(crate) fn commit(
     row.set_lineage(lineage.clone());
     ArtifactTable::put(machine, &row)?;
     Ok(row)
+}
+
+/// Records the digest that a replica has found for the file. The caller writes the row.
+pub(crate) fn set_file_digest(row: &mut ArtifactRow, found: &[u8]) -> Result<(), Fault> {
+    let id = row.artifact_id;
+    let known = if row.is_hashed_with_blake3() { &mut row.blake3 } else { &mut row.digest };
+    set_once(id, known, found)
+}
+
+/// Like `set_file_digest`, for the BLAKE3 of a model.
+pub(crate) fn set_blake3(row: &mut ArtifactRow, found: &[u8]) -> Result<(), Fault> {
+    set_once(row.artifact_id, &mut row.blake3, found)
+}
+
+fn set_once(artifact_id: u64, known: &mut Vec<u8>, found: &[u8]) -> Result<(), Fault> {
+    check_digest("digest", found)?;
+    if !known.is_empty() && known != found {
+        let why = format!("artifact {artifact_id} is known to have other bytes");
+        return Err(refuse(Outcome::MISMATCH, why));
+    }
+    *known = found.to_vec();
+    Ok(())
 }
 
 /// Refuses receipts for an artifact that has no files.

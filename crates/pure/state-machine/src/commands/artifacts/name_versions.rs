@@ -30,8 +30,7 @@ pub(crate) fn name(machine: &mut Machine<'_>, command: &NameArtifact) -> Handled
     };
     groups::check_name(machine, group_of(&row.principal), &command.name)?;
     if let Some((version, newest)) = names::newest(&machine.rows, &command.name)?
-        && newest.digest == row.digest
-        && newest.total_bytes == row.total_bytes
+        && newest.has_bytes_of(&row)
     {
         let id = newest.artifact_id;
         return Ok(CommandReply { id: id.to_string(), number: version, ..machine.existing(id) });

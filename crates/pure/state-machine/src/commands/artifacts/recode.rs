@@ -8,6 +8,7 @@
 use raftgrid_proto::erasure_code::CODE_PLAIN_COPIES;
 use raftgrid_proto::v1::{ArtifactState, MemberRow, RecodeArtifact};
 
+use super::derived_artifacts;
 use super::uploads::{count_receipts, set_holders};
 use crate::coding::{self, Code};
 use crate::commands::artifacts::artifact_deletion::free_inputs;
@@ -40,6 +41,9 @@ pub(crate) fn recode(machine: &mut Machine<'_>, command: &RecodeArtifact) -> Han
     }
     let members = read::members_with_removed(&machine.rows)?;
     let lineage = row.lineage.take();
+    if lineage.is_some() {
+        derived_artifacts::set_file_digest(&mut row, &command.file_digest)?;
+    }
     // For a first placement, the leader decides, because only it knows which members vote.
     let before = if lineage.is_some() { command.receipts.len() } else { row.receipts.len() };
     let copies = copies_needed(&members, row.code_id, before);

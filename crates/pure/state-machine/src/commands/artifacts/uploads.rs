@@ -35,7 +35,7 @@ pub(crate) fn begin(machine: &mut Machine<'_>, command: &BeginArtifact) -> Handl
     if command.kind == SNAPSHOT_KIND {
         return Err(invalid("kind", "only a checkpoint folder makes snapshots"));
     }
-    check_digest("digest", &command.digest)?;
+    check_digests(command)?;
     let coded = command.code_id != CODE_PLAIN_COPIES;
     if !command.derived {
         check_placement(&command.placement)?;
@@ -68,6 +68,7 @@ pub(crate) fn begin(machine: &mut Machine<'_>, command: &BeginArtifact) -> Handl
         kind: command.kind.clone(),
         total_bytes: command.total_bytes,
         digest: command.digest.clone(),
+        blake3: command.blake3.clone(),
         code_id: command.code_id,
         placement: command.placement.clone(),
         state: ArtifactState::ARTIFACT_BEGUN,
@@ -83,6 +84,22 @@ pub(crate) fn begin(machine: &mut Machine<'_>, command: &BeginArtifact) -> Handl
     check_space(machine, &row, command.principal_bytes_max)?;
     ArtifactTable::put(machine, &row)?;
     Ok(CommandReply { id: artifact_id.to_string(), number: artifact_id, ..machine.ok() })
+}
+
+/// A new artifact has one digest, and a derived one has none.
+fn check_digests(command: &BeginArtifact) -> Result<(), Fault> {
+    if command.derived {
+        check_bytes("digest", command.digest.len(), 0)?;
+        return check_bytes("blake3", command.blake3.len(), 0);
+    }
+    if command.blake3.is_empty() {
+        return check_digest("digest", &command.digest);
+    }
+    let needs_sha256 = !command.name.is_empty() || command.kind == "model";
+    if needs_sha256 || !command.digest.is_empty() {
+        return Err(invalid("blake3", "must be empty for a model, or beside a name or `digest`"));
+    }
+    check_digest("blake3", &command.blake3)
 }
 
 /// Returns the job sequence and the principal of a new artifact.
@@ -191,7 +208,7 @@ fn count_holders(
         ));
     }
     for receipt in receipts {
-        if receipt.digest != row.digest {
+        if receipt.digest != row.file_digest() {
             let node = receipt.node_id;
             let id = row.artifact_id;
             let why = format!(

@@ -8,6 +8,7 @@ use super::job_phase::{JobEnd, is_halted, phase_name};
 use super::job_types::TRAIN;
 use super::outputs::{Outputs, is_trusted};
 use super::{arrays, dag};
+use crate::commands::artifacts::derived_artifacts::has_files;
 use crate::commands::kv::writes;
 use crate::commands::tasks::{gangs, lifecycle};
 use crate::error::Fault;
@@ -15,7 +16,7 @@ use crate::machine::{Machine, TrainingEvent};
 use crate::read;
 use crate::round_policy::RoundPolicy;
 use crate::tables::{self, JobTable};
-use crate::text_limits::cut;
+use crate::text_limits::{cut, parse_number};
 
 /// Ends a job that hasn't ended, and cancels its open tasks. Tasks that may have a process are
 /// STOPPING until a worker confirms their end.
@@ -66,8 +67,8 @@ fn may_pause(row: &JobRow) -> bool {
     job.rounds_committed > 0 && !has_final_model(job.phase) && row.parent_sequence == 0
 }
 
-/// Ends a job that has done its work. A training first waits for its outputs, and one with pinned
-/// shards for the ends of all its scripts.
+/// Ends a job that has done its work. A training first waits for its outputs and its last model,
+/// and one with pinned shards for the ends of all its scripts.
 pub(crate) fn done(machine: &mut Machine<'_>, mut row: JobRow) -> Result<(), Fault> {
     let spec = row.get_job().get_spec();
     let trains = spec.field_type == TRAIN;
@@ -115,10 +116,25 @@ fn complete_or_fail(machine: &mut Machine<'_>, row: JobRow, outputs: Outputs) ->
     end_job(machine, row.sequence, JobPhase::JOB_FAILED, &reason)
 }
 
-/// Running trainers may finish by themselves. Tasks that wait for a node are cancelled.
+/// Fixes the outputs, and completes the job as soon as its last model has files. That model
+/// outlives its job and this release, so it must depend on no arithmetic.
 fn complete(machine: &mut Machine<'_>, mut row: JobRow, outputs: Outputs) -> Result<(), Fault> {
+    outputs.fix(machine, row.mut_job())?;
+    let model = parse_number(&row.get_job().model_artifact).unwrap_or(0);
+    if read::artifact(&machine.rows, model)?.is_none_or(|model| has_files(&model)) {
+        return mark_completed(machine, row);
+    }
+    row.mut_job().phase = JobPhase::JOB_STORING;
+    row.awaits_model = true;
+    row.restarts_trainers = false;
+    let row = JobTable::put_and_count(machine, row)?;
+    stop_tasks(machine, row.sequence, "the job completed before this trainer was placed", false)
+}
+
+/// Running trainers may finish by themselves. Tasks that wait for a node are cancelled.
+pub(crate) fn mark_completed(machine: &mut Machine<'_>, mut row: JobRow) -> Result<(), Fault> {
+    row.awaits_model = false;
     let job = row.mut_job();
-    outputs.fix(machine, job)?;
     job.phase = JobPhase::JOB_COMPLETED;
     job.finished_at_ms = machine.now_ms() as i64;
     let row = JobTable::put_and_count(machine, row)?;
@@ -276,7 +292,7 @@ fn trainer_ended_late(
         job.reason =
             cut(&format!("{} failed after the last round: {}", task.task_id, task.failure_reason));
     }
-    if job.phase == JobPhase::JOB_STORING {
+    if job.phase == JobPhase::JOB_STORING && !old.awaits_model {
         return collect_outputs(machine, task_row, job_row);
     }
     if job_row != old {
@@ -297,6 +313,7 @@ fn collect_outputs(
     }
     let outputs = Outputs::of_job(&machine.rows, &job_row)?;
     if job_row.open_tasks == 0 {
+        take_any_result(machine, &mut job_row)?;
         return complete_or_fail(machine, job_row, outputs);
     }
     // Perhaps only one trainer writes a file. But none is started only for an optional one.
@@ -308,6 +325,19 @@ fn collect_outputs(
     Ok(())
 }
 
+/// Like its outputs, a job takes the result of a faulty node if no other trainer has one.
+fn take_any_result(machine: &Machine<'_>, job_row: &mut JobRow) -> Result<(), Fault> {
+    let trainers = read::tasks_of_job(&machine.rows, job_row.sequence)?;
+    let completed = trainers.iter().filter(|row| row.get_task().status == TaskStatus::COMPLETED);
+    let job = job_row.mut_job();
+    if let Some(last) = completed.max_by_key(|row| row.get_task().revision)
+        && job.result_json.is_empty()
+    {
+        job.result_json.clone_from(&last.get_task().result_data);
+    }
+    Ok(())
+}
+
 /// The first script that ends makes the model final, and the last one completes the job. A trainer
 /// that has used up its retries pauses the job.
 fn pinned_trainer_ended(
@@ -316,8 +346,9 @@ fn pinned_trainer_ended(
     mut job_row: JobRow,
 ) -> Result<(), Fault> {
     let task = task_row.get_task();
+    let awaits_model = job_row.awaits_model;
     let job = job_row.mut_job();
-    if job.phase.is_over() || job.phase == JobPhase::JOB_PAUSED {
+    if job.phase.is_over() || job.phase == JobPhase::JOB_PAUSED || awaits_model {
         return Ok(());
     }
     let role = trainers::role(job, &task.task_id);

@@ -48,6 +48,9 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
     if is_under_way && !has_changes {
         return Ok(CommandReply { id: old.job_id, ..machine.existing(old.revision) });
     }
+    if row.awaits_model && !row.has_diverged && !has_changes {
+        return resume_storing(machine, row);
+    }
     let trains = old.get_spec().field_type == TRAIN;
     let has_ended = old.phase.is_over() || has_checkpoint_folder(&old);
     check_has_halted(machine, &row)?;
@@ -61,6 +64,7 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
     let phase =
         if trains { phase_of_resumed_training(row.get_job())? } else { JobPhase::JOB_RUNNING };
     row.restarts_trainers = phase == JobPhase::JOB_STORING;
+    row.awaits_model = false;
     let job = row.mut_job();
     job.phase = phase;
     job.finished_at_ms = 0;
@@ -89,6 +93,18 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
         restart_tasks(machine, &row, &old.get_spec().get_task().bundle_artifact)?;
     }
     Ok(CommandReply { id: old.job_id, ..machine.ok() })
+}
+
+/// Continues a job that was cancelled when it lacked only the files of its last model. It keeps its
+/// outputs and its result, and needs no trainer.
+fn resume_storing(machine: &mut Machine<'_>, mut row: JobRow) -> Handled {
+    let job = row.mut_job();
+    job.phase = JobPhase::JOB_STORING;
+    job.finished_at_ms = 0;
+    job.reason.clear();
+    let id = job.job_id.clone();
+    JobTable::put_and_count(machine, row)?;
+    Ok(CommandReply { id, ..machine.ok() })
 }
 
 fn forget_failures(row: &mut JobRow) {

@@ -72,14 +72,13 @@ pub(super) fn add_round(
         round: round.round,
         job_id: job.job_id.clone(),
         job_created_at_ms: job.created_at_ms,
-        input_model_digest: round.input_model_digest.clone(),
-        input_optimizer_state_digest: round.input_optimizer_state_digest.clone(),
+        model_blake3: round.model_blake3.clone(),
         bundle_digest: round.bundle_digest.clone(),
         optimizer: job.optimizer.clone(),
         combine: job.combine.clone(),
         entries: contributions.iter().filter(|row| !row.digest.is_empty()).map(entry).collect(),
         expected: round.accepted.max(RoundPolicy::from_job(job_row).least(round)),
-        model_digest: round.model_digest.clone(),
+        update_digest: round.update_digest.clone(),
         chain_hash: round.chain_hash.clone(),
         ..LedgerRound::default()
     };

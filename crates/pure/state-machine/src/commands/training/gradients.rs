@@ -19,8 +19,8 @@ use raftgrid_proto::{platforms, trainers};
 use super::rounds::{record_fingerprint, train_job};
 use super::trainers::trainer_of;
 use super::{
-    archive, assignment_holder, assignments, disputes, elastic, kept_rounds, offers, pinned_shards,
-    quarantine, rounds, row_cursors, shard_states, sketches,
+    archive, assignment_holder, assignments, confirmations, disputes, elastic, kept_rounds, offers,
+    pinned_shards, quarantine, rounds, row_cursors, shard_states, sketches,
 };
 use crate::commands::artifacts::uploads;
 use crate::commands::jobs::job_end::{end_job, halt};
@@ -93,10 +93,13 @@ impl Ledger {
     }
 
     /// Whether another computation must give the accepted bytes. It needn't with secret random
-    /// numbers, or with another program.
-    fn is_comparable(&self) -> bool {
+    /// numbers, with another program, or from another model.
+    fn is_comparable(&self, command: &CommitGradient) -> bool {
         let is_private = self.job_row.get_job().get_spec().get_train().private;
-        !is_private && self.contribution.position > self.job_row.program_position
+        let model = &self.contribution.get_description().model_blake3;
+        !is_private
+            && self.contribution.position > self.job_row.program_position
+            && !confirmations::names_other_model(command.get_description(), model)
     }
 
     /// Counts a comparison also for the jobs that will begin at a later round.
@@ -179,6 +182,7 @@ fn check(command: &CommitGradient) -> Result<(), Fault> {
     check_bytes("state_holder", holder_bytes, SLICE_PORT_BYTES_MAX)?;
     check_bytes("batches", description.get_batches().compute_size() as usize, ID_BYTES_MAX)?;
     check_bytes("sketch", description.sketch.len(), SKETCH_BYTES_MAX)?;
+    check_bytes("model_blake3", description.model_blake3.len(), 32)?;
     check_bytes("shard_state_artifact", description.shard_state_artifact.len(), ID_BYTES_MAX)
 }
 
@@ -234,6 +238,9 @@ fn commit_at(machine: &mut Machine<'_>, command: &CommitGradient, place: Place) 
         return Ok(duplicate(&contribution));
     }
     let task_row = trainer_of(machine, &job_row, &command.task_id, command.epoch)?;
+    if confirmations::names_other_model(command.get_description(), &round.model_blake3) {
+        return confirmations::refuse_gradient(machine, task_row, &round);
+    }
     let task_id = command.task_id.clone();
     let epoch = command.epoch;
     let attempt =
@@ -242,7 +249,7 @@ fn commit_at(machine: &mut Machine<'_>, command: &CommitGradient, place: Place) 
     if let Some(why) = ledger.check_lease_holder(machine)? {
         return stale(machine, ledger.job_row, why);
     }
-    if accepted && !ledger.is_comparable() {
+    if accepted && !ledger.is_comparable(command) {
         let why = format!("round {} has this shard already", ledger.round.round);
         return late(machine, ledger, why);
     } else if accepted {
@@ -315,7 +322,7 @@ fn begun_artifact(machine: &Machine<'_>, command: &CommitGradient) -> Result<Art
             artifact.state
         )));
     }
-    if artifact.digest != command.digest
+    if artifact.file_digest() != command.digest
         || ![0, artifact.total_bytes].contains(&command.total_bytes)
     {
         return Err(precondition(format!(
@@ -334,6 +341,8 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
     let is_offer = command.has_holder();
     if is_offer {
         offers::check(command, &ledger.job_row, &ledger.task_row, &ledger.contribution)?;
+    } else {
+        confirmations::check_may_acknowledge(&description, &ledger.round)?;
     }
     let begun = (!is_offer).then(|| begun_artifact(machine, command)).transpose()?;
     if is_other_platform(&ledger.job_row, &description.platform_fingerprint) {

@@ -95,11 +95,10 @@ pub(super) fn transient_bytes(
     if usage.is_none_or(|(used, quota)| used <= quota) {
         return Ok(0);
     }
-    let chain = if model.has_lineage() { CHAIN_CHECKPOINT_SIZES } else { 0 };
     let replayed =
         round_retention::models_of_replays(machine, job_row)?.saturating_sub(MODELS_KEPT_MIN);
     let round_bytes = model.total_bytes + state.total_bytes;
-    Ok((chain + replayed) * round_bytes + unclaimed_bytes(machine, job_row)?)
+    Ok((CHAIN_CHECKPOINT_SIZES + replayed) * round_bytes + unclaimed_bytes(machine, job_row)?)
 }
 
 fn unclaimed_bytes(machine: &Machine<'_>, job_row: &JobRow) -> Result<u64, Fault> {

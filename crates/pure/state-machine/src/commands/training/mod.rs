@@ -4,6 +4,7 @@ mod advice;
 pub(crate) mod archive;
 pub(crate) mod assignment_holder;
 pub(crate) mod assignments;
+pub(crate) mod confirmations;
 pub(crate) mod curves;
 pub(crate) mod deadlines;
 pub(crate) mod disputes;

@@ -2,13 +2,14 @@
 //! others.
 //!
 //! Version r + 1 is accepted only if round r is sealed and the hash of its inputs matches the
-//! ledger. The hash is computed again here.
+//! ledger. The hash is computed again here. The command names the round's update, from which the
+//! model is derived; its hashes come later (`confirmations`).
 
 use protobuf::Message;
 use raftgrid_proto::limits::{METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX};
 use raftgrid_proto::v1::{
     ArtifactRow, CommandReply, CommitArtifact, CommitModel, ContributionRow, JobPhase, JobRow,
-    Lineage, Outcome, Receipt, RoundPhase, RoundRow,
+    Lineage, Outcome, RoundPhase, RoundRow,
 };
 
 use super::history::{self, Trimming};
@@ -16,8 +17,8 @@ use super::hyperparameters::{check_combine, check_optimizer};
 use super::rounds::{record_fingerprint, train_job};
 use super::trainers::trainer_of;
 use super::{
-    archive, curves, disputes, elastic, goodput, kept_rounds, offers, origins, pinned_shards,
-    round_times, rounds, shard_states, skipped_steps, verifications,
+    archive, confirmations, curves, disputes, elastic, goodput, kept_rounds, offers, origins,
+    pinned_shards, round_times, rounds, shard_states, skipped_steps, verifications,
 };
 use crate::commands::access::group_quotas;
 use crate::commands::artifacts::artifact_deletion::{self, UPDATE_KIND};
@@ -36,8 +37,10 @@ use crate::tables::JobTable;
 use crate::text_limits::{check_bytes, check_digest, short_hex};
 
 pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitModel) -> Handled {
-    check_digest("model_digest", &command.model_digest)?;
-    check_bytes("model_blake3", command.model_blake3.len(), 32)?;
+    match command.version {
+        0 => check_digest("model_digest", &command.model_digest)?,
+        _ => check_digest("update_digest", &command.update_digest)?,
+    }
     check_bytes("metrics_json", command.metrics_json.len(), METRICS_BYTES_MAX)?;
     check_bytes(
         "platform_fingerprint",
@@ -60,27 +63,22 @@ pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitModel) -> Handle
 /// Trainers that made model 0 as well send it only to compare it.
 fn compare(machine: &Machine<'_>, command: &CommitModel, job_row: &JobRow) -> Handled {
     let job = job_row.get_job();
-    let digest = if command.version == job.model_version {
-        job.model_digest.clone()
-    } else {
-        match read::round(&machine.rows, job_row.sequence, command.version)? {
-            Some(round) => round.input_model_digest,
-            // The trainer continues with the job's model. A job with an origin never had a round 0.
-            None if command.version == 0 => {
-                let message = format!("the job continues with model {}", job.model_version);
-                return Ok(CommandReply { message, ..machine.existing(job.revision) });
-            }
-            None => {
-                return Err(refuse(
-                    Outcome::STALE,
-                    format!("model {} is no longer kept", command.version),
-                ));
-            }
+    let round = read::round(&machine.rows, job_row.sequence, command.version.saturating_sub(1))?;
+    let (ours, theirs) = match (command.version, round) {
+        (0, Some(round)) => (round.model_id, &command.model_digest),
+        // The trainer continues with the job's model. A job with an origin never had a round 0.
+        (0, None) => {
+            let message = format!("the job continues with model {}", job.model_version);
+            return Ok(CommandReply { message, ..machine.existing(job.revision) });
+        }
+        (_, Some(round)) => (round.update_digest, &command.update_digest),
+        (version, None) => {
+            return Err(refuse(Outcome::STALE, format!("model {version} is no longer kept")));
         }
     };
-    if digest != command.model_digest {
-        let theirs = short_hex(&command.model_digest);
-        let ours = short_hex(&digest);
+    if ours != *theirs {
+        let theirs = short_hex(theirs);
+        let ours = short_hex(&ours);
         let why = format!(
             "model {} of job {} has digest {ours}, not {theirs}",
             command.version, command.job_id
@@ -90,41 +88,38 @@ fn compare(machine: &Machine<'_>, command: &CommitModel, job_row: &JobRow) -> Ha
     Ok(CommandReply { id: job.model_artifact.clone(), ..machine.existing(job.revision) })
 }
 
-/// Commits a model or state after a check that it was begun for these bytes. A derived one needs
-/// a `lineage`, and any other one receipts.
-fn commit_artifact(
-    machine: &mut Machine<'_>,
+/// Returns the row of a model or state, unless it belongs to another job.
+fn own_artifact(
+    machine: &Machine<'_>,
     command: &CommitModel,
     artifact_id: u64,
-    digest: &[u8],
-    receipts: &[Receipt],
-    lineage: Option<&Lineage>,
 ) -> Result<ArtifactRow, Fault> {
     let row = lookup::artifact(machine, artifact_id)?;
-    if row.digest != digest {
-        return Err(precondition(format!("artifact {artifact_id} was begun for other bytes")));
-    }
     if !row.job_id.is_empty() && row.job_id != command.job_id {
         return Err(precondition(format!("artifact {artifact_id} belongs to job {}", row.job_id)));
     }
-    match lineage.filter(|_| row.has_lineage()) {
-        Some(lineage) => derived_artifacts::commit(machine, row, lineage),
-        None => uploads::commit_by_receipts(machine, row, receipts),
-    }
+    Ok(row)
 }
 
-/// Commits the update of the round, if it has one. Returns how it makes the next model and state.
+/// Commits model 0 after a check that it was begun for these bytes.
+fn commit_uploaded(machine: &mut Machine<'_>, command: &CommitModel) -> Result<ArtifactRow, Fault> {
+    let row = own_artifact(machine, command, command.model_artifact)?;
+    if row.digest != command.model_digest {
+        let id = row.artifact_id;
+        return Err(precondition(format!("artifact {id} was begun for other bytes")));
+    }
+    uploads::commit_by_receipts(machine, row, command.get_model_receipts())
+}
+
+/// Commits the update of the round. Returns how it makes the next model and state.
 fn commit_update(
     machine: &mut Machine<'_>,
     command: &CommitModel,
     job_row: &JobRow,
     round: &RoundRow,
-) -> Result<Option<Lineage>, Fault> {
-    if command.update_parts.is_empty() {
-        return Ok(None);
-    }
-    if command.update_parts.len() > UPDATE_PARTS_MAX {
-        return Err(invalid("update_parts", format!("must be at most {UPDATE_PARTS_MAX}")));
+) -> Result<Lineage, Fault> {
+    if !(1..=UPDATE_PARTS_MAX).contains(&command.update_parts.len()) {
+        return Err(invalid("update_parts", format!("must be 1 to {UPDATE_PARTS_MAX}")));
     }
     let mut update_parts = Vec::new();
     for CommitArtifact { artifact_id, receipts, .. } in command.get_update_parts() {
@@ -140,7 +135,7 @@ fn commit_update(
         }
         update_parts.push(uploads::commit_by_receipts(machine, part, receipts)?.artifact_id);
     }
-    Ok(Some(Lineage {
+    Ok(Lineage {
         model: round.model_artifact,
         state: round.optimizer_state_artifact,
         update_parts,
@@ -149,7 +144,7 @@ fn commit_update(
         next_model: command.model_artifact,
         next_state: command.optimizer_state_artifact,
         ..Lineage::default()
-    }))
+    })
 }
 
 fn commit_first(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: JobRow) -> Handled {
@@ -173,15 +168,7 @@ fn commit_first(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: J
     set_combine(&mut job_row, command)?;
     pinned_shards::check(&job_row, command)?;
     job_row.mut_job().pins_shards = command.pins_shards;
-    let receipts = command.get_model_receipts();
-    let model = commit_artifact(
-        machine,
-        command,
-        command.model_artifact,
-        &command.model_digest,
-        receipts,
-        None,
-    )?;
+    let model = commit_uploaded(machine, command)?;
     record_fingerprint(
         &mut job_row,
         &command.platform_fingerprint,
@@ -231,22 +218,21 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
         .filter(|round| round.phase == RoundPhase::ROUND_SEALED)
         .ok_or_else(|| precondition(format!("round {} is not sealed", command.version - 1)))?;
     let mut contributions = read::contributions(&machine.rows, job_row.sequence, round.round)?;
+    confirmations::record_known_model(machine, &mut round, &contributions)?;
     check_inputs(command, &job_row, &round, &contributions)?;
-    check_digest("optimizer_state_digest", &command.optimizer_state_digest)?;
     if command.optimizer_state_artifact == command.model_artifact {
         return Err(invalid("optimizer_state_artifact", "must not be the artifact of the model"));
     }
     let lineage = commit_update(machine, command, &job_row, &round)?;
-    let (model, state) = commit_model_and_state(machine, command, lineage.as_ref())?;
+    let (model, state) = commit_model_and_state(machine, command, &lineage)?;
 
     round.phase = RoundPhase::ROUND_COMMITTED;
     round.inputs_hash = command.inputs_hash.clone();
     round.bundle_digest = job.get_spec().bundle_digest.clone();
     round.chain_hash =
-        chain_hash(&job.ledger_hash, &command.inputs_hash, &command.model_digest).to_vec();
-    round.model_digest = command.model_digest.clone();
-    round.model_blake3 = command.model_blake3.clone();
-    round.update_parts = lineage.map(|lineage| lineage.update_parts).unwrap_or_default();
+        chain_hash(&job.ledger_hash, &command.inputs_hash, &command.update_digest).to_vec();
+    round.update_digest = command.update_digest.clone();
+    round.update_parts = lineage.update_parts;
     round.metrics_json = command.metrics_json.clone();
     round.committed_at_ms = machine.now_ms();
     round.committed_position = machine.position.get();
@@ -273,24 +259,12 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
 fn commit_model_and_state(
     machine: &mut Machine<'_>,
     command: &CommitModel,
-    lineage: Option<&Lineage>,
+    lineage: &Lineage,
 ) -> Result<(ArtifactRow, ArtifactRow), Fault> {
-    let model = commit_artifact(
-        machine,
-        command,
-        command.model_artifact,
-        &command.model_digest,
-        &command.model_receipts,
-        lineage,
-    )?;
-    let state = commit_artifact(
-        machine,
-        command,
-        command.optimizer_state_artifact,
-        &command.optimizer_state_digest,
-        &command.optimizer_state_receipts,
-        lineage,
-    )?;
+    let model = own_artifact(machine, command, command.model_artifact)?;
+    let model = derived_artifacts::commit(machine, model, lineage)?;
+    let state = own_artifact(machine, command, command.optimizer_state_artifact)?;
+    let state = derived_artifacts::commit(machine, state, lineage)?;
     Ok((model, state))
 }
 
@@ -321,13 +295,12 @@ fn advance(
     (round, contributions): (&RoundRow, &[ContributionRow]),
     (model, state): (&ArtifactRow, &ArtifactRow),
 ) -> Result<(), Fault> {
-    job_row.optimizer_state_digest = state.digest.clone();
     update_counters(&mut job_row, round);
     skipped_steps::count(&mut job_row, contributions);
     let job = job_row.mut_job();
     job.rounds_committed = command.version;
     job.model_version = command.version;
-    job.model_digest = model.digest.clone();
+    job.model_digest.clear();
     job.model_artifact = model.artifact_id.to_string();
     job.optimizer_state_artifact = state.artifact_id.to_string();
     job.ledger_hash = round.chain_hash.clone();
@@ -346,7 +319,7 @@ fn advance(
     if is_last {
         return job_end::done(machine, job_row);
     }
-    rounds::open(machine, job_row.sequence, command.version, model, Some(state));
+    rounds::open(machine, &job_row, model, Some(state));
     skipped_steps::pause_if_many(&mut job_row);
     if trimming == Trimming::Finished {
         let transient_bytes = history::transient_bytes(machine, &job_row, model, state)?;

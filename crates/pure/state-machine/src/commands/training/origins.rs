@@ -146,14 +146,12 @@ impl Origin {
         }
         new.mut_job().first_round = round;
         new.mut_job().lineage = old.lineage.clone();
-        let model = lookup::artifact(machine, self.row.model_artifact)?;
-        let model = short_hex(&model.digest);
         let ledger = short_hex(&self.row.ledger_hash);
         let start = match self.is_own_past {
             true => format!("returned from round {} to round {round}", old.rounds_committed),
             false => format!("branched from job {} at round {round}", old.job_id),
         };
-        Ok(format!("{start} (model {model}, ledger {ledger})"))
+        Ok(format!("{start} (ledger {ledger})"))
     }
 }
 
@@ -178,7 +176,6 @@ pub(crate) fn begin_training(
     if raftgrid_base::mutant::on("origin_without_cursors") {
         row.row_cursors.fill(0);
     }
-    row.optimizer_state_digest = state.digest.clone();
     let job = row.mut_job();
     job.phase = JobPhase::JOB_RUNNING;
     job.has_model = true;
@@ -188,7 +185,7 @@ pub(crate) fn begin_training(
     job.model_artifact = model.artifact_id.to_string();
     job.model_digest = model.digest.clone();
     job.optimizer_state_artifact = state.artifact_id.to_string();
-    rounds::open(machine, row.sequence, origin.round, &model, Some(&state));
+    rounds::open(machine, &row, &model, Some(&state));
     JobTable::put(machine, row);
     Ok(())
 }

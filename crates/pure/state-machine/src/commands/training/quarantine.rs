@@ -60,9 +60,12 @@ pub(crate) fn exclude(job_row: &mut JobRow, node_id: &str) {
     }
 }
 
-/// Quarantines a node that two other computations have outvoted.
+/// Quarantines a node that a replica or two other computations have proved wrong.
 pub(crate) fn blame(job_row: &mut JobRow, node_id: &str) {
-    job_row.mut_job().faulty_nodes.push(node_id.to_owned());
+    let nodes = &mut job_row.mut_job().faulty_nodes;
+    if nodes.len() < QUARANTINED_NODES_MAX && !nodes.iter().any(|known| known == node_id) {
+        nodes.push(node_id.to_owned());
+    }
     exclude(job_row, node_id);
 }
 

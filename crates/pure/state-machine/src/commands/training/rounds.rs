@@ -1,5 +1,5 @@
 //! Rounds of a train job. A round is OPEN while it collects contributions, SEALED when its list of
-//! contributions is final, and COMMITTED when the new model is stored. `deadlines` handles rounds
+//! contributions is final, and COMMITTED when its update is stored. `deadlines` handles rounds
 //! that take too long. Only `offers` opens a sealed round again.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ use crate::commands::jobs::job_types::TRAIN;
 use crate::commands::lookup;
 use crate::error::Fault;
 use crate::keys;
-use crate::ledger::MISMATCH;
+use crate::ledger::{self, MISMATCH};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::precondition;
@@ -41,29 +41,29 @@ pub(crate) fn begin_training(machine: &mut Machine<'_>, mut row: JobRow, model: 
     job.model_version = 0;
     job.model_digest = model.digest.clone();
     job.model_artifact = model.artifact_id.to_string();
-    open(machine, row.sequence, 0, model, None);
+    open(machine, &row, model, None);
     JobTable::put(machine, row);
 }
 
-/// Opens round `number` with model `number`.
+/// Opens the round after the job's committed ones. `model` is its newest one.
 pub(crate) fn open(
     machine: &mut Machine<'_>,
-    job_sequence: u64,
-    number: u64,
+    job_row: &JobRow,
     model: &ArtifactRow,
     state: Option<&ArtifactRow>,
 ) {
+    let job = job_row.get_job();
     let row = RoundRow {
-        round: number,
+        round: job.rounds_committed,
         phase: RoundPhase::ROUND_OPEN,
         opened_at_ms: machine.now_ms(),
         model_artifact: model.artifact_id,
-        input_model_digest: model.digest.clone(),
+        model_id: ledger::newest_model_id(job).to_vec(),
+        model_blake3: model.blake3.clone(),
         optimizer_state_artifact: state.map_or(0, |state| state.artifact_id),
-        input_optimizer_state_digest: state.map(|state| state.digest.clone()).unwrap_or_default(),
         ..RoundRow::default()
     };
-    put(machine, job_sequence, &row);
+    put(machine, job_row.sequence, &row);
 }
 
 /// Prepares the next round of a job that had ended. Its accepted gradients stay. Its assignments
@@ -78,7 +78,7 @@ pub(crate) fn reopen(machine: &mut Machine<'_>, job_row: &JobRow) -> Result<(), 
             "optimizer_state_artifact",
             &job.optimizer_state_artifact,
         )?;
-        open(machine, sequence, job.rounds_committed, &model, Some(&state));
+        open(machine, job_row, &model, Some(&state));
         return Ok(());
     };
     assignments::take(machine, sequence, &mut round)?;

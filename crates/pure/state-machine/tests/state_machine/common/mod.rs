@@ -29,6 +29,8 @@ pub struct World {
     pub now_ms: u64,
     pub log: Vec<Vec<Vec<u8>>>,
     pub unchecked: bool,
+    /// No replica confirms or stores a model after its commit.
+    pub leaves_models_derived: bool,
 }
 
 impl World {
@@ -77,8 +79,29 @@ impl World {
         self.entry(vec![encode_batch(self.now_ms, vec![command])]).remove(0).remove(0)
     }
 
+    /// Runs a command. If it commits a model, a replica then confirms and stores that model.
     pub fn run(&mut self, kind: Kind) -> CommandReply {
-        self.run_command(command(kind))
+        let reply = self.run_command(command(kind.clone()));
+        if let Kind::commit_model(commit) = kind
+            && reply.outcome == Outcome::OK
+            && !self.leaves_models_derived
+        {
+            self.store_model(&commit);
+        }
+        reply
+    }
+
+    /// Does what a replica does with a checkpoint. Model 0 has files already.
+    pub fn store_model(&mut self, commit: &CommitModel) {
+        let mut confirmation = confirmation_of(commit);
+        if commit.version == 0 {
+            confirmation.sha256.clone_from(&commit.model_digest);
+        } else {
+            let state = format!("{} s{}", commit.job_id, commit.version);
+            self.ok(store(commit.optimizer_state_artifact, &state));
+            self.ok(store(commit.model_artifact, &model_text(&commit.job_id, commit.version)));
+        }
+        self.ok(Kind::confirm_model(confirmation));
     }
 
     pub fn run_as(&mut self, principal: &str, request_id: &str, kind: Kind) -> CommandReply {
@@ -204,21 +227,34 @@ impl World {
         self.run(gradient(job, round, shard, &trainer(job, worker), epoch, artifact, text))
     }
 
-    /// Returns the command that commits the model after a closed round.
+    /// Begins a model or state without files. Returns its id.
+    pub fn begin_derived(&mut self, job_id: &str, kind: &str, total_bytes: u64) -> u64 {
+        let begin = BeginArtifact {
+            kind: kind.into(),
+            total_bytes,
+            job_id: job_id.into(),
+            derived: true,
+            ..BeginArtifact::default()
+        };
+        self.ok(Kind::begin_artifact(begin)).number
+    }
+
+    /// Returns the command that commits the update of a closed round.
     pub fn next_model(&mut self, job: &str, round: u64) -> CommitModel {
-        let model = format!("{job} m{}", round + 1);
-        let state = format!("{job} s{}", round + 1);
-        let model_artifact = self.begin(job, "model", &model);
-        let optimizer_state_artifact = self.begin(job, "state", &state);
+        let update = format!("{job} u{round}");
+        let part = CommitArtifact {
+            artifact_id: self.begin(job, "update", &update),
+            receipts: receipts(&update),
+            ..CommitArtifact::default()
+        };
+        let model_bytes = model_text(job, round + 1).len() as u64;
         CommitModel {
             job_id: job.into(),
             version: round + 1,
-            model_artifact,
-            model_receipts: receipts(&model),
-            model_digest: sha(&model),
-            optimizer_state_artifact,
-            optimizer_state_receipts: receipts(&state),
-            optimizer_state_digest: sha(&state),
+            update_parts: vec![part].into(),
+            update_digest: sha(&update),
+            model_artifact: self.begin_derived(job, "model", model_bytes),
+            optimizer_state_artifact: self.begin_derived(job, "state", model_bytes),
             metrics_json: format!("{{\"loss\":{round}}}"),
             inputs_hash: self.inputs_hash(job, round),
             ..CommitModel::default()
@@ -241,6 +277,38 @@ impl World {
         let model = self.next_model(job, round);
         self.ok(Kind::commit_model(model));
     }
+}
+
+/// Returns the content of a model after a round.
+pub fn model_text(job: &str, version: u64) -> String {
+    format!("{job} m{version}")
+}
+
+/// Returns the hash by which gradients name a model.
+pub fn model_blake3(job: &str, version: u64) -> Vec<u8> {
+    sha(&format!("BLAKE3 of {}", model_text(job, version)))
+}
+
+/// Returns what a replica reports when it has derived the model of a commit.
+pub fn confirmation_of(commit: &CommitModel) -> ConfirmModel {
+    ConfirmModel {
+        job_id: commit.job_id.clone(),
+        model_artifact: commit.model_artifact,
+        sha256: sha(&model_text(&commit.job_id, commit.version)),
+        blake3: model_blake3(&commit.job_id, commit.version),
+        ..ConfirmModel::default()
+    }
+}
+
+/// Gives a derived artifact files with the content `text`.
+pub fn store(artifact_id: u64, text: &str) -> Kind {
+    Kind::recode_artifact(RecodeArtifact {
+        artifact_id,
+        generation: 64,
+        receipts: receipts(text),
+        file_digest: sha(text),
+        ..RecodeArtifact::default()
+    })
 }
 
 pub fn trainer(job: &str, i: u32) -> String {

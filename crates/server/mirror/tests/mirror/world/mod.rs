@@ -78,7 +78,7 @@ impl World {
             job_id: String::new(),
             model_version: None,
             total_bytes: bytes.len() as u64,
-            digest,
+            digest: Some(digest),
         };
         self.bodies.lock().insert(artifact_id, (Arc::new(bytes), mood));
         self.rows.lock().insert(artifact_id, ArtifactStatus::Committed(artifact));

@@ -66,7 +66,7 @@ type Forge = fn(&mut SplitMix64, &StoredArtifact, Coding, u64) -> Forged;
 
 /// Each kind with several texts. The error message must contain one of them.
 const KINDS: [(&str, &[&str], Forge); 10] = [
-    ("other bytes than announced", &["SHA-256 differs"], other_bytes),
+    ("other bytes than announced", &["digest differs"], other_bytes),
     ("other lengths than announced", &["bytes instead of"], other_length),
     ("other bytes with a matching digest", &["another digest"], matching_digest),
     ("other bytes without a digest", &["another digest"], no_digest),
