@@ -16,11 +16,13 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections import defaultdict
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from network import DEVICE, Network, ProcessFailed, bits_per_second
 from network_cluster import CLIENT, NetworkCluster
+from processor_time import ProcessorTime
 
 ROOT = Path(__file__).resolve().parents[2]
 TRAINERS = Path(__file__).resolve().parent / "sync_trainers"
@@ -37,6 +39,8 @@ busiest link: bytes of a round in one direction.
 RSS: the peak of the largest process.
      With the synthetic model, raftgrid's trainers don't import PyTorch.
 disk: all replicas after each sync. stored: the same without caches and temporary files.
+processor: for each parameter of the synthetic model in a sync; the mean trainer + the mean worker.
+busiest thread: of a worker. It also works as one of the pool, so more cores make this smaller.
 SHA-256: the model after the last sync.
 *: one trainer computed several shards of this round, so its first push isn't in the sync."""
 
@@ -136,15 +140,15 @@ class Run:
         self._rounds = args.syncs + 1
         self._events_path = folder / "events"
         self._events_path.touch()
-        self._events = {
-            (kind, round): {} for kind in ("load", "push") for round in range(self._rounds)
-        }
-        """The first event of each shard. A later one belongs to a step that was computed twice."""
+        self._events = defaultdict(dict)
+        """By kind and round: the first event of each shard. A later one belongs to a step that was
+        computed twice."""
         self._flags = ["--parameters", args.parameters, "--events", self._events_path]
         self._flags += ["--stateless"] * args.stateless
         self._flags += (
             ["--model", model_folder(args.model), "--lora", args.lora] if args.model else []
         )
+        self._deadline_s = time.monotonic() + args.timeout
         self._prefix = "language_model_" if args.model else ""
 
     def gloo(self):
@@ -175,11 +179,15 @@ class Run:
         # This process fails if the job does.
         self._network.start(CLIENT, cluster.gridctl_command("job", "wait", JOB), name="job")
         disks = []
-        result = self._follow(
-            after_sync=lambda: disks.append(
-                (cluster.replica_disk_bytes(), cluster.replica_disk_bytes(NOT_STORED))
-            )
-        )
+        workers = []
+
+        def after_sync():
+            workers.append([ProcessorTime.of(cluster.pids[each]) for each in cluster.workers])
+            disks.append((cluster.replica_disk_bytes(), cluster.replica_disk_bytes(NOT_STORED)))
+
+        result = self._follow(after_sync)
+        if not self._args.model and self._args.syncs > 1:
+            result.cells.update(self._processor_cells(workers[0], workers[-1]))
         result.cells["replica RSS"] = peak_rss(
             cluster.pids[replica] for replica in cluster.replicas
         )
@@ -193,8 +201,29 @@ class Run:
         )
         # A second copy is stale if it arrives after the end of its round.
         result.cells["gradients sent twice"] = str(described["duplicates"] + described["stale"])
-        result.cells["SHA-256"] = self._events["load", self._args.syncs][0]["sha256"]
+        with open(self._events_path, "rb") as file:
+            self._wait_for(file, ("hash", self._args.syncs), 1)
+        result.cells["SHA-256"] = self._events["hash", self._args.syncs][0]["sha256"]
         return result
+
+    def _processor_cells(self, after_first, after_last):
+        """Takes the times of the workers. The first sync is left out, because it has the start."""
+        syncs = range(1, self._args.syncs)
+        workers = [last.since(first) for first, last in zip(after_first, after_last)]
+        trainer_s = statistics.mean(
+            self._events["load", round + 1][shard]["processor_s"] - push["processor_s"]
+            for round in syncs
+            for shard, push in self._events["push", round].items()
+        )
+        worker_s = statistics.mean(worker.total_s for worker in workers) / len(syncs)
+        thread_s = statistics.mean(max(each.threads_s.values()) for each in workers) / len(syncs)
+        trainer_ns, worker_ns, thread_ns = (
+            1e9 * seconds / self._args.parameters for seconds in (trainer_s, worker_s, thread_s)
+        )
+        return {
+            "processor, ns": f"{trainer_ns + worker_ns:.0f} = {trainer_ns:.1f} + {worker_ns:.1f}",
+            "busiest thread, ns": f"{thread_ns:.1f}",
+        }
 
     def _add_machines(self, machines):
         for machine in machines:
@@ -223,14 +252,13 @@ class Run:
 
     def _follow(self, after_sync=lambda: None):
         """Waits for the syncs, and returns what all systems have in common."""
-        deadline_s = time.monotonic() + self._args.timeout
         syncs_s = []
         texts = []
         with open(self._events_path, "rb") as file:
-            self._wait_for_loads(file, 0, deadline_s)
+            self._wait_for(file, ("load", 0), self._trainers)
             before = self._network.link_bytes()
             for round in range(self._args.syncs):
-                self._wait_for_loads(file, round + 1, deadline_s)
+                self._wait_for(file, ("load", round + 1), self._trainers)
                 syncs_s.append(self._last_s("load", round + 1) - self._last_s("push", round))
                 pushers = {event["pid"] for event in self._events["push", round].values()}
                 texts.append(f"{syncs_s[-1]:.2f}" + "*" * (len(pushers) < self._trainers))
@@ -253,8 +281,9 @@ class Run:
         }
         return Result(syncs_s, cells)
 
-    def _wait_for_loads(self, file, round, deadline_s):
-        while len(self._events["load", round]) < self._trainers:
+    def _wait_for(self, file, kind_and_round, shards):
+        """Reads events until so many shards have one of this kind."""
+        while len(self._events[kind_and_round]) < shards:
             line = file.readline()
             if line.endswith(b"\n"):
                 event = json.loads(line)
@@ -262,10 +291,8 @@ class Run:
                 continue
             file.seek(-len(line), 1)
             self._network.check_processes()
-            if time.monotonic() > deadline_s:
-                raise TimeoutError(
-                    f"round {round} didn't start within --timeout; see the logs in {LOGS}"
-                )
+            if time.monotonic() > self._deadline_s:
+                raise TimeoutError(f"{kind_and_round} didn't come within --timeout; see {LOGS}")
             time.sleep(POLL_S)
 
     def _last_s(self, kind, round):

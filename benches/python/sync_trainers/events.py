@@ -38,24 +38,16 @@ def peer_arguments():
     return parser.parse_args()
 
 
-def note(args, event, round, shard, at_s=None, **fields):
+def note(args, event, round, shard, **fields):
     """Records "load" when a step has its model, and "push" before it sends its change."""
-    fields.update(
-        event=event, round=round, shard=shard, pid=os.getpid(), at_s=at_s or time.monotonic()
-    )
+    fields.update(event=event, round=round, shard=shard, pid=os.getpid(), at_s=time.monotonic())
+    fields["processor_s"] = time.process_time()
     with open(args.events, "a", encoding="utf-8") as file:
         file.write(json.dumps(fields) + "\n")
 
 
 def note_load(args, job, step):
-    """Records the load of a step of raftgrid. The last one has the SHA-256 of the model."""
-    loaded_s = time.monotonic()
-    is_final = step.round == job.num_rounds - 1 and step.shard == 0
-    note(
-        args,
-        "load",
-        step.round,
-        step.shard,
-        loaded_s,
-        sha256=job.model_sha256 if is_final else None,
-    )
+    """Records the load of a step of raftgrid, and then the SHA-256 of the last model."""
+    note(args, "load", step.round, step.shard)
+    if step.round == job.num_rounds - 1 and step.shard == 0:
+        note(args, "hash", step.round, step.shard, sha256=job.model_sha256)
