@@ -251,14 +251,14 @@ fn torchft(session: &mut Session) {
     session.run("gridctl kv get");
 }
 
-/// Its jobs get no worker. ml-code/tests has trainings with these flags.
+/// Its jobs get no worker, so they can't scale. ml-code/tests/test_scale.py has real trainings.
 fn goodput(session: &mut Session) {
     session.start_cluster(1, 0);
     session.sandbox.write("job/train.py", include_str!("../../../controld/tests/scripts/line.py"));
     session.replace("train.py", "job/train.py");
     session.run("gridctl train");
     session.run("gridctl train");
-    session.run("gridctl job scale");
+    session.take("gridctl job scale");
 }
 
 /// A plain script takes the place of the training. ml-code/tests/integrations has real ones.

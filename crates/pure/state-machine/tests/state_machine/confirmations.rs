@@ -93,7 +93,7 @@ fn a_replica_decides_between_two_nodes_and_the_wrong_one_is_named() {
         training.confirm();
         assert_eq!(training.faulty_nodes(), [NODES[faulty as usize]]);
         assert_eq!(training.world.round(JOB, 1).phase, RoundPhase::ROUND_OPEN);
-        assert_eq!(training.world.row(&trainer(JOB, faulty)).open_epoch, 0, "it starts again");
+        assert!(training.world.row(&trainer(JOB, faulty)).must_restart);
 
         training.offer(faulty, 1 - faulty, right());
         assert_eq!(training.commit_round(), Outcome::OK);

@@ -10,11 +10,10 @@ use raftgrid_proto::v1::{
     JobPhase, JobRow, Outcome, RoundRow, TaskRow, WithdrawGradient,
 };
 
-use super::{archive, offers, quarantine, rounds};
+use super::{archive, offers, quarantine, roles, rounds};
 use crate::commands::artifacts::derived_artifacts::{self, has_files};
 use crate::commands::jobs::job_end;
 use crate::commands::lookup;
-use crate::commands::tasks::lifecycle::{self, Interruption};
 use crate::error::{Fault, Handled};
 use crate::ledger::known_model;
 use crate::machine::Machine;
@@ -120,7 +119,7 @@ fn confirm_open_round(
         blame(machine, job_row.sequence, &row.node_id, &round)?;
         let trainer = read::task_by_id(&machine.rows, &row.task_id)?;
         if let Some(trainer) = trainer.filter(|trainer| trainer.open_epoch == row.epoch) {
-            lifecycle::interrupt(machine, trainer, Interruption::Lost, 0, &withdrawal.reason)?;
+            roles::restart(machine, trainer, &withdrawal.reason)?;
         }
     }
     Ok(())
@@ -136,7 +135,7 @@ pub(super) fn refuse_gradient(
     let message = wrong_model(&node_id, round);
     blame(machine, trainer.job_sequence, &node_id, round)?;
     // The process has the wrong model in its memory, and its states come from it.
-    lifecycle::interrupt(machine, trainer, Interruption::Lost, 0, &message)?;
+    roles::restart(machine, trainer, &message)?;
     Ok(CommandReply { message, ..reply(Outcome::STALE, machine.position) })
 }
 
