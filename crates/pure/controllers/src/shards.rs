@@ -510,7 +510,8 @@ fn keep(
         let has_room = trainer.unfinished < level || (trainer.unfinished == level && extra > 0);
         // `assign_first` has the rules for a shard that was refused, or taken from this trainer.
         let is_retry = round.submitted.contains_key(&shard) || was_assigned(round, trainer, shard);
-        if has_room && !is_retry && left.remove(&shard) {
+        // A pinned shard may have moved to a spare since.
+        if trainer.may_compute(shard) && has_room && !is_retry && left.remove(&shard) {
             extra -= usize::from(trainer.unfinished == level);
             kept.push(trainer.take(shard, false));
         }
