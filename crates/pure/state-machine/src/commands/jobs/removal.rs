@@ -165,6 +165,13 @@ fn remove_part(
     Ok(true)
 }
 
+/// Like `remove_outputs`, in one command. It is for a trainer that gets no successor.
+pub(super) fn remove_all_outputs(machine: &mut Machine<'_>, row: &TaskRow) -> Result<(), Fault> {
+    let mut left = usize::MAX;
+    while !remove_outputs(machine, row, &mut left)? {}
+    Ok(())
+}
+
 /// Deletes what a task stored under its own id: its output as `TASK`, its files as
 /// `TASK/outputs/NAME`, and its checkpoints as `TASK/NAME/VERSION`, each with a key
 /// `checkpoint/TASK/NAME` among the keys of its group.

@@ -15,7 +15,7 @@ use raftgrid_proto::v1::{
 use super::job_phase::{has_checkpoint_folder, is_halted, phase_name};
 use super::job_spec::{fill_bundle_digest, trainer_data};
 use super::job_types::TRAIN;
-use super::{dag, job_end, job_spec, lineage, submission};
+use super::{dag, job_end, job_spec, lineage, removal, submission};
 use crate::commands::access::groups;
 use crate::commands::artifacts::artifact_deletion::end_reference;
 use crate::commands::artifacts::{artifact_use, pinned_inputs};
@@ -298,7 +298,9 @@ fn rewind(machine: &mut Machine<'_>, old: &JobRow, changes: &JobChanges) -> Hand
     for task in read::tasks_of_job(&machine.rows, old.sequence)? {
         check_is_resolved(machine, &task)?;
         TaskTable::delete(machine, &task)?;
-        if !is_retired(new.get_job(), &task) {
+        if is_retired(new.get_job(), &task) {
+            removal::remove_all_outputs(machine, &task)?;
+        } else {
             restart(machine, &spec, "", TaskRow { job_sequence: new.sequence, ..task })?;
         }
     }
