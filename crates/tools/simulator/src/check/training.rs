@@ -172,7 +172,10 @@ fn describe(rows: &dyn Rows, row: &JobRow) -> Result<String, RowsError> {
     for contribution in views::contributions(rows, &job.job_id, job.rounds_committed)? {
         text += &format!("\n{contribution:?}");
     }
-    for trainer in 0..job.get_spec().get_train().trainers {
+    for assignment in views::assignments(rows, row.sequence, job.rounds_committed)? {
+        text += &format!("\n{assignment:?}");
+    }
+    for trainer in 0..job.get_spec().get_train().tasks() {
         let task_id = format!("{}/trainer-{trainer}", job.job_id);
         let summary = views::explain_task(rows, &task_id)?.unwrap_or_default().summary;
         text += &format!("\n{task_id}: {summary}");

@@ -65,12 +65,13 @@ impl World {
                 return true;
             }
         };
-        if left == 0 || late {
+        if left.is_empty() || late {
             let broken = States::invariants(leader, view.rows.as_ref());
             broken.into_iter().for_each(|line| self.checks.add_violation(line));
-            if left > 0 {
+            if let Some(first) = left.first() {
                 self.checks.add_violation(format!(
-                    "21: {left} rows are left of jobs and tasks that were deleted"
+                    "21: {} rows are left of jobs and tasks that were deleted, such as {first}",
+                    left.len()
                 ));
             }
             self.count("state emptied");
@@ -81,22 +82,24 @@ impl World {
     }
 }
 
-/// Counts the rows of `TABLES`, and the artifacts that aren't being deleted. Keys belong to their
+/// Names the rows of `TABLES`, and the artifacts that aren't being deleted. Keys belong to their
 /// clients, so they stay. The broken upload of an output stays until it expires.
-fn rows_left(rows: &dyn Rows) -> Result<usize, RowsError> {
-    let mut count = 0;
+fn rows_left(rows: &dyn Rows) -> Result<Vec<String>, RowsError> {
+    let mut left = Vec::new();
     for table in TABLES {
         rows.scan(table, &[], &[], &mut |_, _| {
-            count += 1;
+            left.push(format!("a row of {table:?}"));
             true
         })?;
     }
     views::artifact_rows(rows, |row| {
         let expires = row.state == ArtifactState::ARTIFACT_BEGUN && row.kind == "output";
-        count += usize::from(row.state != ArtifactState::ARTIFACT_DELETING && !expires);
+        if row.state != ArtifactState::ARTIFACT_DELETING && !expires {
+            left.push(format!("{row:?}"));
+        }
         true
     })?;
-    Ok(count)
+    Ok(left)
 }
 
 /// Commands that delete the schedules, the jobs, the uploads, and the ended tasks without a job.
@@ -160,7 +163,7 @@ mod tests {
             let value = Some(row.write_to_bytes().expect("rows can be encoded"));
             let mut rows = MemRows::default();
             rows.write(&[Change { table: Table::Artifact, key: keys::number(7), value }]);
-            assert_eq!(rows_left(&rows).expect("memory"), left);
+            assert_eq!(rows_left(&rows).expect("memory").len(), left);
         }
     }
 }
