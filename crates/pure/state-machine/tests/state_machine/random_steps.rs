@@ -592,6 +592,7 @@ impl Runner {
             let artifact = self.world.begin(job, "model", "m0");
             return vec![model_0(job, self.epoch(&trainer(job, 0), 7), artifact, "m0")];
         }
+        self.confirm_newest_model(&now);
         if views::get_round(&self.world.rows, job, now.rounds_committed).expect("memory").is_none()
         {
             return Vec::new();
@@ -600,7 +601,25 @@ impl Runner {
         if wrong {
             model.inputs_hash[0] ^= 1;
         }
-        vec![Kind::commit_model(model)]
+        let confirmation = Kind::confirm_model(confirmation_of(&model));
+        let state = store(model.optimizer_state_artifact, "state");
+        let files = store(model.model_artifact, &model_text(job, model.version));
+        let is_last = model.version == now.get_spec().get_train().rounds;
+        let checkpoint = if is_last { vec![state, files, confirmation] } else { Vec::new() };
+        [vec![Kind::commit_model(model)], checkpoint].concat()
+    }
+
+    /// No gradient of these tests names its model, so the leader derives it.
+    fn confirm_newest_model(&mut self, job: &Job) {
+        let version = job.model_version;
+        let derived = sha(&model_text(&job.job_id, version));
+        self.world.run(Kind::confirm_model(ConfirmModel {
+            job_id: job.job_id.clone(),
+            model_artifact: job.model_artifact.parse().expect("it has a model"),
+            sha256: if job.model_digest.is_empty() { derived } else { job.model_digest.clone() },
+            blake3: model_blake3(&job.job_id, version),
+            ..ConfirmModel::default()
+        }));
     }
 }
 
