@@ -102,6 +102,22 @@ fn a_limit_that_cuts_the_loop_short_pauses_the_job() {
 }
 
 #[test]
+fn the_limit_also_pauses_an_elastic_job_that_lacks_a_shard() {
+    let (mut training, _) = Training::submit(|train| {
+        train.rounds = 1;
+        train.elastic = true;
+    });
+    training.send_all(0);
+    let model = training.world.next_model(JOB, 0);
+    training.world.ok(Kind::commit_model(model));
+    training.send(1, 0, 1.0);
+    let seal =
+        SealRound { job_id: JOB.into(), round: 1, trainers_are_away: true, ..SealRound::new() };
+    training.world.ok(Kind::seal_round(seal));
+    assert_eq!(training.phase(), JobPhase::JOB_PAUSED);
+}
+
+#[test]
 fn a_failed_script_pauses_the_job_and_fails_it_after_the_last_round() {
     let mut training = Training::after_one_round(99);
     training.end(1, TaskStatus::FAILED);

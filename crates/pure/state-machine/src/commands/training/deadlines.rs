@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 
 use raftgrid_proto::v1::{ExtendRound, JobPhase, JobRow, Outcome, RoundPhase, RoundRow, SealRound};
 
-use super::assignments;
 use super::rounds::{self, train_job};
-use crate::commands::jobs::job_end::end_job;
+use super::{assignments, pinned_shards};
+use crate::commands::jobs::job_end::{end_job, halt};
 use crate::commands::jobs::job_phase::require_running;
 use crate::error::{Fault, Handled};
 use crate::limits::MISSING_SHARDS_NAMED;
@@ -47,6 +47,9 @@ pub(crate) fn seal(machine: &mut Machine<'_>, command: &SealRound) -> Handled {
     }
     rounds::seal(&mut round, if is_absence { BY_ABSENCE } else { BY_DEADLINE }, machine.now_ms());
     rounds::put(machine, job_row.sequence, &round);
+    if let Some(why) = pinned_shards::beyond_limit(&job_row, &round) {
+        halt(machine, job_row.sequence, &why)?;
+    }
     Ok(machine.ok())
 }
 
