@@ -86,9 +86,12 @@ class Training:
         assert any(self.advance() == shards for _ in range(10)), self.logs()
         return self._limit // EVERY - 1
 
+    def allow_all(self):
+        self._allow(10**6)
+
     def finish(self):
         """Returns the audit."""
-        self._allow(10**6)
+        self.allow_all()
         assert self.grid.run("job", "wait", JOB, check=False).returncode == 0, self.logs()
         return self.grid.json("job", "audit", JOB)
 
@@ -216,6 +219,16 @@ def test_forgotten_state_pauses_an_elastic_job_before_a_shard_returns(training):
     training.add_worker()
     wait_until(lambda: training.describe()["phase"] == "paused")
     assert "with another result" in training.describe()["reason"]
+
+
+@campaign
+def test_a_job_that_its_limit_has_paused_leaves_out_no_rows_when_it_is_resumed(training):
+    training.submit(3, "--elastic", "--rounds", 4)
+    training.advance(4)
+    training.allow_all()
+    wait_until(lambda: {task["phase"] for task in training.describe()["tasks"]} == {"cancelled"})
+    training.grid.run("job", "resume", JOB, "--rounds", 100)
+    assert training.finish()["left_out"] == []
 
 
 @campaign

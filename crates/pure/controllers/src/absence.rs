@@ -73,9 +73,9 @@ pub(crate) fn seal(job: &JobView, head: &RoundView) -> Command_oneof_kind {
 }
 
 /// Whether trainers start in this round without any fault: it is the job's first one, the one with
-/// its verification, or the first one after a resume.
+/// its verification, or one of the two after a resume. The first of these may be sealed already.
 fn is_opening(job: &JobView, head: &RoundView) -> bool {
-    head.row.round <= job.row.get_job().first_round + 1 || head.row.resumed_position > 0
+    head.row.round <= job.row.get_job().first_round.max(job.row.resumed_round) + 1
 }
 
 fn awaits_start(job: &JobView, head: &RoundView, row: &TaskRow) -> bool {

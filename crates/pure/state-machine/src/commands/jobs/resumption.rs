@@ -65,6 +65,7 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
         if trains { phase_of_resumed_training(row.get_job())? } else { JobPhase::JOB_RUNNING };
     row.restarts_trainers = phase == JobPhase::JOB_STORING;
     row.awaits_model = false;
+    row.resumed_round = old.rounds_committed;
     let job = row.mut_job();
     job.phase = phase;
     job.finished_at_ms = 0;
