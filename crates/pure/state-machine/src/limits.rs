@@ -176,8 +176,8 @@ pub const LEDGER_ROUNDS: u64 = 100;
 pub const RETAIN_ROUNDS_MIN: u64 = 2;
 /// Rounds whose gradients are kept if they take more than their share of the budget.
 pub const RETAIN_ROUNDS_DEFAULT: u64 = 3;
-/// Artifacts that make up the update of one round.
-pub const UPDATE_PARTS_MAX: usize = 16;
+/// Artifacts that make up the update of one round. The workers wait while the last one is stored.
+pub const UPDATE_PARTS_MAX: usize = 64;
 /// Models of one job that are kept in any case.
 pub const MODELS_KEPT_MIN: u64 = 3;
 /// The newest artifacts of a job above its quota that are searched for unclaimed uploads.
