@@ -17,7 +17,7 @@ use raftgrid_base::panics::contained;
 use raftgrid_grpc::port::open;
 use raftgrid_proto::limits::SLICE_MESSAGE_BYTES_MAX;
 use raftgrid_proto::v1::{GetStateRequest, SlicePort, StateChunk};
-use raftgrid_rpc::channel::{environment, options, slow_link_options};
+use raftgrid_rpc::channel::{environment_of, options, slow_link_options};
 use raftgrid_rpc::methods::{GET_PEER_STATE, GET_SLICE, SUM_SLICE};
 use raftgrid_rpc::serve::{BUFFER_BYTES_MAX, ListenError, STREAMS_PER_CONNECTION_MAX, limits};
 use raftgrid_rpc::tls::{Trust, api_name};
@@ -34,7 +34,13 @@ const CONNECTIONS_MAX: usize = 512;
 const CALL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 const MESSAGE_BYTES_MAX: i32 = SLICE_MESSAGE_BYTES_MAX as i32;
 
-static ENVIRONMENT: LazyLock<Arc<Environment>> = LazyLock::new(|| environment("slices"));
+/// The completion threads also encrypt and sum the slices, so a large machine gets more of them.
+const THREADS_MAX: usize = 16;
+
+static ENVIRONMENT: LazyLock<Arc<Environment>> = LazyLock::new(|| {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    environment_of("slices", (cores / 2).clamp(1, THREADS_MAX))
+});
 
 /// Opens a port with a new certificate. Returns the server, its port, and the certificate as PEM.
 pub fn listen(address: &str, service: Service) -> Result<(Server, u16, String), ListenError> {
