@@ -60,6 +60,6 @@ pub use pool::PoolJob;
 pub use server::cluster::ReplicaCluster;
 pub use server::replica::{Replica, ReplicaConfig, StartError};
 pub use server::stepped::{SteppedGroup, SteppedReplica};
-pub use training::steps::next_steps;
+pub use training::steps::{Attempt, next_steps};
 
 pub use raftgrid_controllers::{Cron, CronError};

@@ -203,6 +203,13 @@ class Backend(Protocol):
         """Returns the version and file of a model; the newest one if `version` is None. `model_id`
         is that of its `StepInfo`, or empty."""
 
+    def model_digest(self, version: int) -> bytes:
+        """Returns the BLAKE3 of the last model from `get_model`, if a worker has computed it and it
+        has this version. Otherwise it is empty."""
+
+    def distrust_state(self) -> None:
+        """Makes the next step begin at an older state than the last one did."""
+
     def get_state(self, artifact: str, shard: int) -> Snapshot:
         """Returns the bytes of a state. Raises StateIsGone."""
 

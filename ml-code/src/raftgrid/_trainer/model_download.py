@@ -33,6 +33,10 @@ class ModelDownload:
         self._total_bytes = 0
         self._requested_version = version
 
+    @property
+    def blake3(self) -> bytes:
+        return self._digests.blake3
+
     def take(self, chunk: ml_pb2.ModelChunk, is_first: bool) -> None:
         """Adds a chunk. Raises Corrupt, and keeps the earlier chunks."""
         if is_first:

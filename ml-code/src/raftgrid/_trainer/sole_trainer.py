@@ -14,6 +14,12 @@ _NOT_STORED = "not stored"
 class SoleTrainer:
     """No other trainer takes over from this process, so it stores no state and loses no step."""
 
+    def model_digest(self, version: int) -> bytes:
+        return b""
+
+    def distrust_state(self) -> None:
+        return None
+
     def put_state(self, file: File, shard: int) -> str:
         return _NOT_STORED
 

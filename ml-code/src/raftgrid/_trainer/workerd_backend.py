@@ -108,6 +108,9 @@ class WorkerdBackend:
         """That of the job, if it had one when this attempt began."""
         self._stored_here: Dict[int, str] = {}
         """By shard: the artifact of its newest state, if the worker has failed to keep that."""
+        self._model_digests: Dict[int, bytes] = {}
+        """It has only the last model."""
+        self._distrusts_state = False
         self._should_stop = False
         self._pins_shards = False
         self._replicas: Optional[Client] = None
@@ -179,7 +182,9 @@ class WorkerdBackend:
 
     def next_step(self) -> Optional[StepInfo]:
         while not self._steps:
-            response = self._ask_for_steps(NEXT_SHARDS_WAIT_MS)
+            response = self._ask_for_steps(
+                NEXT_SHARDS_WAIT_MS, distrusts_state=self._distrusts_state
+            )
             if response.has_model and response.pins_shards != self._pins_shards:
                 raise ScriptRefused(
                     "only a job whose first model came from raftgrid.Run can use it, and it must: "
@@ -223,11 +228,12 @@ class WorkerdBackend:
         while True:
             try:
                 self._call("GetModel", partial(self._receive, download))
-                return download.finish()
+                found, file = download.finish()
+                self._model_digests = {found: download.blake3}
+                return found, file
             except sealed_files.Unavailable as error:
                 _log.debug("models are streamed from now on: %s", error)
-                self._opens_files = False
-                self._workerd_opens_files = False
+                self._opens_models = False
                 download = ModelDownload(version, model_id)
             except Corrupt as error:
                 corrupt += 1
@@ -238,6 +244,13 @@ class WorkerdBackend:
                 _log.warning("the model is corrupt and is fetched again: %s", error)
                 if not download.is_resumable:
                     download = ModelDownload(version, model_id)
+
+    def model_digest(self, version: int) -> bytes:
+        return self._model_digests.get(version, b"")
+
+    def distrust_state(self) -> None:
+        self._distrusts_state = True
+        self._steps.clear()
 
     def _receive(self, download: ModelDownload) -> None:
         request = ml_pb2.ModelRequest(
@@ -415,7 +428,8 @@ class WorkerdBackend:
                 first=rows.first,
                 count=rows.length,
             )
-        ack = self._send_gradient(file, first)
+        ack = self._send_gradient(raw, first)
+        self._distrusts_state = False
         if gradient.state.replayed_rounds:
             # The other steps may have newer states by now, or be needless.
             self._steps.clear()

@@ -21,11 +21,13 @@ class Journal:
 
     round: the first one that a process computes from the state.
     state: empty for the start of the script.
+    model_digest: the BLAKE3 of that round's model, if the process had it when it took the state.
     """
 
-    def __init__(self, round: int, state: Parts) -> None:
+    def __init__(self, round: int, state: Parts, model_digest: bytes = b"") -> None:
         self.round = round
         self.state = state
+        self.model_digest = model_digest
         self.messages: List[List[Message]] = []
         """Of each round since."""
         self._models: Dict[int, Optional[Snapshot]] = {round: None}
@@ -36,7 +38,8 @@ class Journal:
         """round: the first one that the file doesn't carry."""
         parts = _parts.unpack(file)
         carried = _parts.to_json(parts.pop("messages"))
-        journal = cls(round - len(carried), _parts.unpack(parts.pop("state")))
+        model_digest = bytes.fromhex(_parts.to_json(parts.pop("model digest")))
+        journal = cls(round - len(carried), _parts.unpack(parts.pop("state")), model_digest)
         journal.messages = [[Message.decode(text.encode()) for text in each] for each in carried]
         journal._models.update({int(version): model for version, model in parts.items()})
         return journal
@@ -67,5 +70,9 @@ class Journal:
 
     def _file(self, rounds: Sequence[List[Message]], models: Dict[int, Snapshot]) -> Snapshot:
         texts = [[message.encode().decode() for message in each] for each in rounds]
-        parts = {"state": _parts.pack(self.state), "messages": _parts.of_json(texts)}
+        parts = {
+            "state": _parts.pack(self.state),
+            "messages": _parts.of_json(texts),
+            "model digest": _parts.of_json(self.model_digest.hex()),
+        }
         return _parts.pack(parts | {str(version): model for version, model in models.items()})

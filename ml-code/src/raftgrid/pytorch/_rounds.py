@@ -159,10 +159,13 @@ class Rounds:
         if self._delayed is not None:
             self._keep_early(self._delayed, state)
             return
-        self.journal = Journal(self.round, state)
+        self.journal = self._journal_of(state)
         self._is_own_state = True
         if self._island.rank == 0 and not self.is_replay:
             self._uploads.offer(self._step, self.journal.file_of_state())
+
+    def _journal_of(self, state: Parts) -> Journal:
+        return Journal(self.round, state, self._backend.model_digest(self.round))
 
     def _keep_early(self, sync: _Sync, state: Parts) -> None:
         """The worker gets the state as soon as its round has begun."""
@@ -184,7 +187,7 @@ class Rounds:
         """Stores the state behind a loop, for a script with more epochs. No restart uses it: the
         loop would be empty, and its variables undefined."""
         if self._island.rank == 0:
-            file = Journal(self.round, state).file_of_state()
+            file = self._journal_of(state).file_of_state()
             self._final_artifact = self._backend.put_state(file, self._step.shard)
             self._backend.name_final_state(self._step, self._final_artifact)
 

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import logging
 from typing import List, NamedTuple, Optional
 
 from .._common.limits import STATE_DOWNLOADS_MAX
 from .._generated import exit_code
 from .._trainer.backend import Backend, StateIsGone, StepInfo, with_closing_messages
 from .._trainer.snapshot import Snapshot
+from ..errors import ScriptRefused
 from ._journal import Journal
 from ._parts import Parts
+
+_log = logging.getLogger("raftgrid")
 
 
 class Start(NamedTuple):
@@ -31,7 +35,31 @@ def next_step(backend: Backend) -> StepInfo:
 
 
 def find(backend: Backend) -> Start:
-    """Waits for the first step of this process, and downloads its state."""
+    """Waits for the first step of this process, and downloads its state. Raises ScriptRefused."""
+    start = _find_any(backend)
+    if _has_other_model(backend, start):
+        _log.warning("raftgrid: the newest state comes from a wrong model, so an older one is used")
+        backend.distrust_state()
+        start = _find_any(backend)
+        if _has_other_model(backend, start):
+            raise ScriptRefused(
+                f"the state of round {start.journal.round} comes from a model that a faulty node "
+                "has computed: resume the job with --from-round and an earlier round"
+            )
+    return start
+
+
+def _has_other_model(backend: Backend, start: Start) -> bool:
+    """A worker can store a state before the cluster has compared its model (decision 0088)."""
+    journal = start.journal
+    # The rounds that a journal carries are committed, so their models were compared.
+    if not journal.model_digest or journal.messages:
+        return False
+    backend.get_model(journal.round, start.steps[0].model_id)
+    return backend.model_digest(journal.round) not in (b"", journal.model_digest)
+
+
+def _find_any(backend: Backend) -> Start:
     for _ in range(STATE_DOWNLOADS_MAX - 1):
         step = next_step(backend)
         try:

@@ -20,7 +20,7 @@ use crate::log::proposals::Proposals;
 use crate::log::views::Views;
 use crate::ports::{CallError, Callback, Commands, ModelQuery};
 use crate::training::models::job_of;
-use crate::training::steps::next_steps;
+use crate::training::steps::{Attempt, next_steps};
 
 pub(crate) struct ShardPolls {
     pub views: Arc<dyn Views>,
@@ -160,7 +160,8 @@ fn shards_for(
     if request.awaits_pace {
         return pace_of(rows, row, request.round);
     }
-    let response = next_steps(rows, task, row, request.lease_epoch)?;
+    let attempt = Attempt { epoch: request.lease_epoch, distrusts_state: request.distrusts_state };
+    let response = next_steps(rows, task, row, attempt)?;
     let ready = response.finished || response.must_restart || !response.steps.is_empty();
     let watched = vec![
         (Table::Assignment, keys::number(row.sequence)),

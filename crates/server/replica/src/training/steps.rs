@@ -9,12 +9,21 @@ use raftgrid_proto::v1::{
 };
 use raftgrid_state_machine::{Rows, RowsError, may_hold, views};
 
-/// Returns the state of the job, and the steps of the trainer with this lease epoch.
+/// The process that asks for steps.
+#[derive(Clone, Copy, Debug)]
+pub struct Attempt {
+    /// Of its lease.
+    pub epoch: u64,
+    /// See `NextShardsRequest`.
+    pub distrusts_state: bool,
+}
+
+/// Returns the state of the job, and the steps of a trainer.
 pub fn next_steps(
     rows: &dyn Rows,
     task: &TaskRow,
     row: &JobRow,
-    epoch: u64,
+    attempt: Attempt,
 ) -> Result<NextShardsResponse, RowsError> {
     let job = row.get_job();
     let mut response = NextShardsResponse::new();
@@ -33,8 +42,8 @@ pub fn next_steps(
         response.steps.extend(step_to_verify(rows, row, verification)?);
         response.set_must_restart(response.steps.is_empty());
     } else {
-        response.set_steps(steps_of(rows, task, row, epoch)?.into());
-        response.step_after_end = step_after_end(rows, task, row)?.into();
+        response.set_steps(steps_of(rows, task, row, attempt)?.into());
+        response.step_after_end = step_after_end(rows, task, row, attempt)?.into();
     }
     Ok(response)
 }
@@ -62,6 +71,7 @@ fn step_after_end(
     rows: &dyn Rows,
     task: &TaskRow,
     row: &JobRow,
+    attempt: Attempt,
 ) -> Result<Option<ShardStep>, RowsError> {
     let job = row.get_job();
     if job.pins_shards
@@ -69,7 +79,7 @@ fn step_after_end(
         && let Role::Trainer(shard) = trainers::role(job, &task.get_task().task_id)
         && let Some(round) = views::round_of(rows, row.sequence, job.rounds_committed)?
     {
-        return step(rows, row, &round, shard, task.open_epoch).map(Some);
+        return step(rows, row, &round, shard, attempt).map(Some);
     }
     Ok(None)
 }
@@ -79,7 +89,7 @@ fn steps_of(
     rows: &dyn Rows,
     task: &TaskRow,
     job: &JobRow,
-    epoch: u64,
+    attempt: Attempt,
 ) -> Result<Vec<ShardStep>, RowsError> {
     let newest = job.get_job().rounds_committed;
     let mut steps = Vec::new();
@@ -92,10 +102,10 @@ fn steps_of(
         let Some(round) = views::round_of(rows, job.sequence, number)? else { continue };
         // A trainer that missed a closed round gets newer work instead.
         let closed = round.phase != RoundPhase::ROUND_OPEN;
-        let assignments = views::assignments_of_epoch(rows, job.sequence, number, epoch)?;
+        let assignments = views::assignments_of_epoch(rows, job.sequence, number, attempt.epoch)?;
         let is_needed = |lease: &&ShardAssignment| !closed || lease.is_verification();
         for lease in open_leases(&assignments, task).filter(is_needed) {
-            steps.push(step(rows, job, &round, lease.shard, epoch)?);
+            steps.push(step(rows, job, &round, lease.shard, attempt)?);
         }
     }
     Ok(steps)
@@ -113,29 +123,28 @@ fn open_leases<'row>(
     held.filter(move |lease| lease.task_id == *task_id)
 }
 
-/// Returns the step of a shard, for the attempt with this lease epoch.
 fn step(
     rows: &dyn Rows,
     job: &JobRow,
     round: &RoundRow,
     shard: u32,
-    epoch: u64,
+    attempt: Attempt,
 ) -> Result<ShardStep, RowsError> {
     let previous = views::previous_contribution(rows, job, round.round, shard)?;
     let was_absent = views::was_absent(rows, job, round.round, shard)?;
     if was_absent && !mutant::on("returning_shard_keeps_position") {
         return Ok(ShardStep {
             shard_state_artifact: previous.newest_state().artifact.to_owned(),
-            donor: Some(donor_step(rows, job, round, shard)?).into(),
+            donor: Some(donor_step(rows, job, round, shard, attempt)?).into(),
             has_moved: true,
             ..step_without_state(rows, job, round, shard)?
         });
     }
     let has_same_program = previous.position > job.program_position;
     // A loop declares its state, and only a replay shows whether it has forgotten something.
-    let must_replay = job.get_job().pins_shards
-        && job.restore_position <= job.program_position
-        && !previous.first_state().is_outdated;
+    let is_untested = job.get_job().pins_shards && job.restore_position <= job.program_position;
+    let must_replay =
+        (is_untested || attempt.distrusts_state) && !previous.first_state().is_outdated;
     let state = match (has_same_program, must_replay) {
         (false, _) => previous.state_for_other_program(),
         (true, true) => previous.first_state(),
@@ -146,12 +155,12 @@ fn step(
         replay: replay(rows, job, &previous, state.age)?.into(),
         previous_digest: previous.digest.clone(),
         previous_round: previous.round,
-        has_moved: previous.epoch != epoch,
+        has_moved: previous.epoch != attempt.epoch,
         has_same_program,
         ..step_without_state(rows, job, round, shard)?
     };
     if state.is_outdated && step.has_moved {
-        step.set_donor(donor_step(rows, job, round, shard)?);
+        step.set_donor(donor_step(rows, job, round, shard, attempt)?);
     } else if state.age > 0 && !must_replay {
         name_held_state(rows, previous, &mut step)?;
     }
@@ -164,11 +173,16 @@ fn donor_step(
     job: &JobRow,
     round: &RoundRow,
     shard: u32,
+    attempt: Attempt,
 ) -> Result<ShardStep, RowsError> {
     let donor = views::donor(rows, job, round.round)?;
     let has_same_program = donor.position > job.program_position;
-    let state =
-        if has_same_program { donor.newest_state() } else { donor.state_for_other_program() };
+    let needs_older_state = attempt.distrusts_state && !donor.first_state().is_outdated;
+    let state = match (has_same_program, needs_older_state) {
+        (false, _) => donor.state_for_other_program(),
+        (true, true) => donor.first_state(),
+        (true, false) => donor.newest_state(),
+    };
     let mut step = ShardStep {
         round: round.round,
         shard,
@@ -182,6 +196,7 @@ fn donor_step(
         }
     }
     if !step.replay.is_empty()
+        && !attempt.distrusts_state
         && let Some(live) = live_neighbour(rows, job, round.round - 1, shard)?
     {
         name_held_state(rows, live, &mut step)?;

@@ -8,7 +8,7 @@ use raftgrid_proto::v1::{
     Command_oneof_kind as Kind, CommitGradient, CommitModel, NextShardsResponse, Outcome, Phase,
     ReportResult, ShardStep, Start, TaskRow, TaskStatus, TrainerReady,
 };
-use raftgrid_replica::next_steps;
+use raftgrid_replica::{Attempt, next_steps};
 use raftgrid_state_machine::views;
 
 use super::control_plane::{ControlPlane, IN_MEMORY, JOB};
@@ -127,7 +127,8 @@ impl Trainer {
 
     fn ask(&self, plane: &ControlPlane) -> NextShardsResponse {
         let task = views::task_row(&plane.rows, &self.task_id).expect(IN_MEMORY);
-        let response = next_steps(&plane.rows, &task.unwrap_or_default(), &plane.job(), self.epoch);
+        let attempt = Attempt { epoch: self.epoch, distrusts_state: false };
+        let response = next_steps(&plane.rows, &task.unwrap_or_default(), &plane.job(), attempt);
         response.expect(IN_MEMORY)
     }
 

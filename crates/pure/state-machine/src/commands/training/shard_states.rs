@@ -50,7 +50,10 @@ pub(super) fn inherit(
         views::previous_contribution(&machine.rows, job_row, command.round, command.shard)?;
     let stored = previous.newest_state();
     let age = u64::from(stored.age) + command.round - previous.round;
-    if !previous.digest.is_empty() && age < description.replayed_rounds.into() {
+    // The last state of a trainer that was found faulty may come from its wrong model.
+    let is_suspect = previous.epoch != command.epoch
+        && job_row.get_job().faulty_nodes.contains(&previous.node_id);
+    if !previous.digest.is_empty() && !is_suspect && age < description.replayed_rounds.into() {
         stored.artifact.clone_into(&mut description.shard_state_artifact);
         description.replayed_rounds = age as u32;
     }
