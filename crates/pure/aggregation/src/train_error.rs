@@ -52,7 +52,7 @@ pub enum TrainError {
     UpdateTooLarge(String),
     #[error(
         "failed to aggregate: tensor `{0}` has the name of another tensor's scales; rename it, \
-         or set update_bits=0"
+         or set bits=32"
     )]
     NameOfScale(String),
     #[error("failed to aggregate: the header of the update: {0}")]
