@@ -10,6 +10,7 @@ import grpc
 from blake3 import blake3
 from messages import rule_of
 from refusals import refuse
+from sealed import Sealed
 from servicers import add_servicer
 
 import raftgrid
@@ -18,7 +19,7 @@ from raftgrid._common.services import Service
 from raftgrid._generated import ml_pb2, types_pb2, workerd_pb2
 from raftgrid._generated.wire_limits import CHUNK_BYTES_MAX
 from raftgrid._tensors import gradient_encoding, tensor_file
-from raftgrid._trainer import sealed_files
+from raftgrid._tensors.raw_gradient import RawGradient
 
 TOKEN = "a-token"
 OPTIONS = [("grpc.max_receive_message_length", 4 * CHUNK_BYTES_MAX), ("grpc.so_reuseport", 0)]
@@ -53,7 +54,7 @@ class FakeWorkerd:
         self.damage_chunk = None  # function(chunk) run over each model chunk that is sent
         self.names_files = False  # sealed files in place of streams
         self.opens_files = True
-        self.says_it_opens_files = False  # before a process has seen one
+        self.buffers = []  # the location of each gradient that wasn't streamed
         self.kept_files = []
         self.location_of = lambda file: file.location
         self.streamed_bytes = 0
@@ -95,7 +96,6 @@ class FakeWorkerd:
             rounds=self.rounds,
             seed=self.seed,
             config_json='{"n": 3}',
-            opens_files=self.says_it_opens_files,
             node_id="node-1",
             init_task=self.is_init_task,
         )
@@ -145,8 +145,6 @@ class FakeWorkerd:
         assert first.total_bytes == len(data)
         if isinstance(first, ml_pb2.InitModelChunk):
             assert first.digest == hashlib.sha256(data).digest()
-        else:
-            assert first.offered_digest or first.blake3 == blake3(data).digest()
         return first, bytes(data)
 
     def InitModel(self, request_iterator, context):
@@ -216,7 +214,7 @@ class FakeWorkerd:
         version = request.version if request.version_given else len(self.models) - 1
         data = self.models[version]
         if self.names_files and "raftgrid-file" in dict(context.invocation_metadata()):
-            file = sealed_files.Sealed(tensor_file.File([data]))
+            file = Sealed(data)
             self.kept_files.append(file)
             context.send_initial_metadata((("raftgrid-file", self.location_of(file)),))
             chunk = self._head(version)
@@ -243,14 +241,17 @@ class FakeWorkerd:
         )
 
     def SendGradients(self, request_iterator, context):
-        self._enter("SendGradients", context)
         location = dict(context.invocation_metadata()).get("raftgrid-file")
+        self.buffers += [location] if location else []
+        self._enter("SendGradients", context)
         if location is None:
             first, data = self._collect(request_iterator)
         elif self.opens_files:
             (first,) = list(request_iterator)
-            assert not first.data
-            data = bytes(sealed_files.read(location, first.total_bytes))
+            assert not first.data and first.HasField("raw")
+            pid, descriptor, _ = location.split()
+            with open(f"/proc/{pid}/fd/{descriptor}", "rb") as buffer:
+                data = buffer.read(first.total_bytes)
         else:
             refuse(
                 context,
@@ -264,6 +265,9 @@ class FakeWorkerd:
                 return ml_pb2.Ack(outcome=ml_pb2.ACK_MISMATCH)
             self.states[first.round, first.shard] = (first.shard_state_artifact, 0)
             return ml_pb2.Ack(success=True, outcome=ml_pb2.ACK_DUPLICATE)
+        data = self._encode(first, data)
+        if first.raw.is_replay:
+            return ml_pb2.Ack(digest=blake3(data).digest())
         self.first_chunks.append(first)
         ack = self._accept(first, data)
         ack.digest = blake3(data).digest()
@@ -271,6 +275,13 @@ class FakeWorkerd:
         if queue:
             queue.pop(0)(self, context)
         return ack
+
+    def _encode(self, first, data):
+        if not first.HasField("raw"):
+            return data
+        model = tensor_file.from_bytes(self.models[first.round])
+        base = model if first.raw.is_subtracted else None
+        return bytes(RawGradient(tensor_file.File([data]), first.raw.bits, base).encode())
 
     def _accept(self, first, data):
         with self.lock:

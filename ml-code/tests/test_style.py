@@ -11,7 +11,6 @@ ROOT = Path(__file__).resolve().parents[2]
 FOLDERS = ["benches", "bins", "crates", "ml-code", "scripts"]
 GENERATED = {"_generated", "build", "site-packages", "target"}
 PACKAGE = ROOT / "ml-code/src/raftgrid"
-EXEMPT = PACKAGE / "_trainer/sealed_files.py"
 BANNED_MODULES = {"ctypes", "dis", "gc"}
 FRAMES = re.compile(
     r"(tb|gi|cr|ag)_frame|f_(back|locals|globals|code|lasti)|currentframe|get(inner|outer)frames"
@@ -125,7 +124,7 @@ def test_internals_are_recognized(code):
 
 
 def test_the_package_uses_only_public_interfaces():
-    paths = [path for path in source_files() if path.is_relative_to(PACKAGE) and path != EXEMPT]
+    paths = [path for path in source_files() if path.is_relative_to(PACKAGE)]
     trees = {path: ast.parse(path.read_bytes()) for path in paths}
     assert PACKAGE / "job.py" in trees
     modules = {path.stem for path in PACKAGE.rglob("*")}

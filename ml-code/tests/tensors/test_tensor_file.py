@@ -6,6 +6,7 @@ import random
 
 import numpy as np
 import pytest
+from sealed import Sealed
 
 import raftgrid
 from raftgrid import SGD, TensorFileError
@@ -182,15 +183,8 @@ def test_invalid_files_are_refused(data):
 
 
 def sealed(data):
-    with sealed_files.Sealed(tensor_file.File([data])) as file:
-        return sealed_files.read(file.location, file.total_bytes)
-
-
-@pytest.mark.parametrize("size", [(2 << 20) - 1, 2 << 20, (2 << 20) + 1, (5 << 20) + 3])
-def test_a_sealed_file_has_its_bytes_whatever_its_pages(size):
-    data = random.Random(size).randbytes(size)
-    with sealed_files.Sealed(tensor_file.File([data[:72], data[72:]])) as file:
-        assert sealed_files.read(file.location, size)[:] == data
+    file = Sealed(data)
+    return sealed_files.read(file.location, len(data))
 
 
 def test_a_sealed_file_is_read_without_a_copy():

@@ -361,7 +361,7 @@ def test_a_model_with_a_wrong_digest_or_version_is_never_loaded(workerd):
         step.load()
 
 
-def test_models_and_gradients_are_sealed_files_if_workerd_supports_them(workerd, monkeypatch):
+def test_models_and_gradients_are_shared_if_workerd_supports_that(workerd, monkeypatch):
     workerd.names_files = True
     job = raftgrid.init()
     outcomes, final = train(job, params())
@@ -430,14 +430,29 @@ def test_a_gradient_is_streamed_if_workerd_cannot_open_its_file(workerd):
     assert workerd.calls.count("SendGradients") == 5, "one attempt with a file, and four streams"
 
 
-def test_gradients_are_sealed_files_even_if_no_model_was_loaded(workerd):
-    workerd.says_it_opens_files = True
-    job = raftgrid.init()
-    job.init_model(params())
-    streamed = workerd.streamed_bytes
-    for step in job.rounds():
-        assert step.push(params()).ok
-    assert workerd.streamed_bytes == streamed and workerd.calls.count("SendGradients") == 4
+@pytest.mark.parametrize("has_memfd", [True, False])
+def test_all_gradients_are_copied_into_one_buffer(workerd, monkeypatch, has_memfd):
+    if not has_memfd:
+        monkeypatch.delattr(os, "memfd_create")
+    outcomes, _ = train(raftgrid.init(), params())
+    assert outcomes == [Outcome.ACCEPTED] * 4
+    assert workerd.buffers == workerd.buffers[:1] * 4
+
+
+def test_a_buffer_gets_no_other_gradient_while_a_broken_call_may_read_it(workerd):
+    workerd.faults["SendGradients"] = [fail(grpc.StatusCode.UNAVAILABLE)]
+    train(raftgrid.init(), params())
+    broken, retried, *later = workerd.buffers
+    assert retried == broken and later == later[:1] * 3 and later[0] != broken
+
+
+def test_a_gradient_is_streamed_if_the_machine_has_no_shared_memory(workerd, monkeypatch):
+    def is_full(*_arguments):
+        raise OSError("no space left on device")
+
+    monkeypatch.setattr(os, "posix_fallocate", is_full)
+    outcomes, _ = train(raftgrid.init(), params())
+    assert outcomes == [Outcome.ACCEPTED] * 4 and not workerd.buffers
 
 
 def test_a_sealed_file_of_another_model_is_never_loaded(workerd):

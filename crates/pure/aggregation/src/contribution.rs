@@ -25,6 +25,7 @@
 //! the optimizer leaves the tensor and its state alone. If one has a gradient, the optimizer takes
 //! the combined tensor as a gradient.
 
+use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -154,6 +155,14 @@ impl<'a> Contribution<'a> {
         data
     }
 
+    /// Like `decode` for all elements. A single tensor with plain values isn't copied.
+    pub(crate) fn decoded(&self) -> Cow<'a, [u8]> {
+        match self.values[..] {
+            [Values::F32(data) | Values::F64(data)] if self.factor.is_none() => Cow::Borrowed(data),
+            _ => Cow::Owned(self.decode(0..self.layout.elements())),
+        }
+    }
+
     /// Reads elements of F32 tensor `index`.
     pub(crate) fn read_f32(&self, index: usize, elements: Range<usize>, out: &mut [f32]) {
         self.values[index].read_f32(elements, out);
@@ -204,8 +213,7 @@ impl<'a> Contribution<'a> {
         before: impl Fn(usize) -> usize,
     ) -> Result<(), ValidationError> {
         for (index, spec) in self.layout.tensors().iter().enumerate() {
-            // Their scales were checked, and a valid scale makes every integer finite.
-            if matches!(self.values[index], Values::Quantized { .. }) {
+            if self.values[index].are_plainly_finite() {
                 continue;
             }
             let mut bad: Option<(usize, f64)> = None;

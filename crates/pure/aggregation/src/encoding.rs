@@ -20,6 +20,7 @@ use raftgrid_proto::limits::SCALE_BLOCK_ELEMENTS;
 
 use crate::element::Element;
 use crate::quantization::Bits;
+use crate::tensor_file::f32s;
 
 /// The data of one tensor of a contribution, or of some of its elements. The lengths were checked
 /// when the value was created.
@@ -47,6 +48,17 @@ pub(crate) enum Values<'a> {
 }
 
 impl Values<'_> {
+    /// Returns true if all values are finite, and that is quick to see.
+    pub(crate) fn are_plainly_finite(&self) -> bool {
+        match self {
+            // Scales are checked, and a valid scale makes every integer finite.
+            Self::Quantized { .. } | Self::Zeros => true,
+            // Without a branch, so that the compiler vectorises the loop.
+            Self::F32(data) => f32s(data).fold(true, |finite, value| finite & value.is_finite()),
+            Self::F64(_) | Self::F16(_) | Self::Bf16(_) => false,
+        }
+    }
+
     /// Reads a range of elements as f32. The tensor must not be F64.
     pub(crate) fn read_f32(&self, elements: Range<usize>, out: &mut [f32]) {
         assert_eq!(elements.len(), out.len(), "the buffer has the length of the range");

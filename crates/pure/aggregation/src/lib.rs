@@ -27,6 +27,7 @@ pub mod combine;
 pub mod contribution;
 pub mod dtype;
 mod element;
+pub mod encoder;
 pub mod encoding;
 mod header;
 pub mod limits;

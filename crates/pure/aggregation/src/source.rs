@@ -4,7 +4,9 @@
 //! This crate opens no files. The caller provides a [`Source`] for each input and a [`Sink`] for
 //! each result. Byte slices implement `Source`, and `Vec<u8>` implements `Sink`.
 
+use std::borrow::Cow;
 use std::error::Error;
+use std::ops::Range;
 
 /// Bytes could not be read or written. Contains the caller's error, which tells whether a retry may
 /// help.
@@ -38,6 +40,21 @@ pub trait Source {
     fn total_bytes(&self) -> u64;
     /// Fills `buffer` with the bytes from `offset` on. Fails if the range exceeds the file.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<(), SourceError>;
+
+    /// Like `read_at`, for a range that fits into memory. A file in memory lends its bytes.
+    fn read_range(&self, range: Range<u64>) -> Result<Cow<'_, [u8]>, SourceError> {
+        let mut data = vec![0; (range.end - range.start) as usize];
+        self.read_at(range.start, &mut data).map(|()| Cow::Owned(data))
+    }
+}
+
+/// Returns a range of a file in memory. Fails if it exceeds the file.
+pub fn range_of(file: &[u8], range: Range<u64>) -> Result<&[u8], SourceError> {
+    let Range { start, end } = range;
+    let position = |offset| usize::try_from(offset).unwrap_or(usize::MAX);
+    let total_bytes = file.len() as u64;
+    file.get(position(start)..position(end))
+        .ok_or_else(|| SourceError::new(BeyondTheEnd { start, end, total_bytes }))
 }
 
 impl Source for &[u8] {
@@ -46,16 +63,8 @@ impl Source for &[u8] {
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<(), SourceError> {
-        let start = usize::try_from(offset).unwrap_or(usize::MAX);
-        let Some(data) = self.get(start..).and_then(|rest| rest.get(..buffer.len())) else {
-            let end = offset.saturating_add(buffer.len() as u64);
-            return Err(SourceError::new(BeyondTheEnd {
-                start: offset,
-                end,
-                total_bytes: self.len() as u64,
-            }));
-        };
-        buffer.copy_from_slice(data);
+        let end = offset.saturating_add(buffer.len() as u64);
+        buffer.copy_from_slice(range_of(self, offset..end)?);
         Ok(())
     }
 }

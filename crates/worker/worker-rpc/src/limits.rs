@@ -14,9 +14,9 @@ pub const CALL_THREAD_IDLE: Duration = Duration::from_secs(1);
 /// Bytes of acknowledgements in one file. The file before it is kept as well.
 pub const ACKS_BYTES_MAX: u64 = 64 * 1024 * 1024;
 pub const TOKEN_BYTES_MAX: usize = 128;
-/// Bytes of a sealed file's location in the metadata.
+/// Bytes of a file's location in the metadata.
 pub const PLACE_BYTES_MAX: usize = 128;
-/// Bytes of a sealed file that are hashed at once.
+/// Bytes of an upload that are hashed at once.
 pub const FILE_PIECE_BYTES: usize = 1024 * 1024;
 /// Longest wait of one request for shards, in milliseconds.
 pub const SHARD_WAIT_MS_MAX: u32 = 5_000;

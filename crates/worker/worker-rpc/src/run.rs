@@ -21,7 +21,8 @@ use crate::discovery::Discovery;
 use crate::enrolment::Enrolment;
 use crate::error::RunError;
 use crate::limits::DRAIN_POLL_INTERVAL;
-use crate::service::{Parts, TaskApiServer};
+use crate::parts::Parts;
+use crate::service::TaskApiServer;
 use crate::slice_port::SliceServer;
 use crate::slices::GrpcSliceClient;
 

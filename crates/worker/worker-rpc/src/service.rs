@@ -12,6 +12,7 @@ use grpcio::{
     ClientStreamingSink, DuplexSink, Environment, MetadataBuilder, RequestStream, RpcContext,
     RpcStatus, RpcStatusCode, Server, WriteFlags,
 };
+use raftgrid_aggregation::Source;
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::chunk::chunk_buffer;
@@ -19,45 +20,35 @@ use raftgrid_rpc::methods::*;
 use raftgrid_rpc::request::{answer_single, read_single};
 use raftgrid_rpc::serve::{Handlers, ListenError, listen};
 use raftgrid_rpc::status::{invalid, status};
-use raftgrid_worker::files::model_cache::{self, CachedModel, Models};
-use raftgrid_worker::{ControlPlane, LeaseId, TaskContext, TaskTable, control_plane_of};
-use slog::{Logger, warn};
+use raftgrid_worker::files::model_cache::CachedModel;
+use raftgrid_worker::{LeaseId, TaskContext};
+use slog::warn;
 
 use crate::acks::Acks;
 use crate::calls::Calls;
-use crate::limits::{OFFERED_BYTES_MIN, PLACE_BYTES_MAX, SHARD_WAIT_MS_MAX, TOKEN_BYTES_MAX};
+use crate::gradient_service::GradientService;
+use crate::limits::{PLACE_BYTES_MAX, SHARD_WAIT_MS_MAX, TOKEN_BYTES_MAX};
+use crate::parts::Parts;
 use crate::retry::{Caller, retry_until_fenced, stale};
-use crate::slice_port::SliceServer;
 use crate::slices::TOKEN_KEY;
+use crate::source_reader::SourceReader;
 use crate::spool::Spools;
 use crate::state_service::StateService;
-use crate::upload::{Body, Received, UploadChunk, receive_file, receive_stream};
+use crate::upload::{Received, compare, open_file_of, receive_buffer, receive_stream, sha256_of};
 
-/// The metadata key for sealed files, which replace the bytes of a stream (see
+/// The metadata key for files that replace the bytes of a stream (see
 /// `raftgrid_worker::files::sealed`). In a request for a model, it says that the process can open
-/// such a file, and the response may name one. With a gradient, it names the file that contains the
-/// gradient.
+/// such a file, and the response may name one. With a gradient, it names the buffer that has its
+/// raw values.
 const FILE_KEY: &str = "raftgrid-file";
 
 type StateCall<Req, Resp> =
     fn(&StateService, &Arc<TaskContext>, &mut RequestStream<Req>) -> Result<Resp, RpcStatus>;
 
-/// What the task API needs from the worker.
-#[derive(Clone)]
-pub struct Parts {
-    pub control_plane: Arc<dyn ControlPlane>,
-    /// The running tasks and their tokens.
-    pub table: Arc<TaskTable>,
-    /// The models that this worker has.
-    pub models: Arc<Models>,
-    pub slices: Arc<SliceServer>,
-    pub logger: Logger,
-}
-
 #[derive(Clone)]
 struct TaskApi {
     parts: Parts,
-    acks: Arc<Acks>,
+    gradients: Arc<GradientService>,
     spools: Spools,
     calls: Calls,
     states: Arc<StateService>,
@@ -84,10 +75,12 @@ impl TaskApiServer {
             folder: folder.join("spool"),
             logger: parts.logger.clone(),
         });
+        let acks = Acks::open(folder).map_err(io_error)?;
+        let gradients = GradientService { parts: parts.clone(), acks, states: states.clone() };
         let api = TaskApi {
             states,
             parts,
-            acks: Arc::new(Acks::open(folder).map_err(io_error)?),
+            gradients: Arc::new(gradients),
             spools: Spools::new(folder.join("spool")).map_err(io_error)?,
             calls: Calls::default(),
         };
@@ -126,10 +119,13 @@ impl TaskApi {
             })
             .duplex(&GET_MODEL, move |ctx, stream, sink| model.get_model(ctx, stream, sink))
             .client_streaming(&SEND_GRADIENTS, move |ctx, stream, sink| {
-                gradients.receive_upload(ctx, stream, sink, Self::send_gradient)
+                let location = Self::file_location(&ctx);
+                gradients.answer_upload(ctx, (stream, sink), move |api, caller, stream| {
+                    api.send_gradient(caller, stream, location)
+                })
             })
             .client_streaming(&INIT_MODEL, move |ctx, stream, sink| {
-                init.receive_upload(ctx, stream, sink, Self::send_first_model)
+                init.answer_upload(ctx, (stream, sink), Self::send_first_model)
             })
             .client_streaming(&KEEP_STATE, api().for_states(StateService::keep))
             .client_streaming(&AWAIT_STATE, api().for_states(StateService::await_upload))
@@ -185,22 +181,8 @@ impl TaskApi {
         Ok(caller)
     }
 
-    fn control_plane(&self, task: &TaskContext) -> Arc<dyn ControlPlane> {
-        control_plane_of(&self.parts.control_plane, &task.lease())
-    }
-
-    fn keep_first_model(&self, task: &TaskContext, sha256: &[u8], body: &Body) {
-        if let Err(error) = self.parts.models.keep_first(task, sha256, body) {
-            warn!(
-                self.parts.logger,
-                "first model not cached; it will be downloaded";
-                "error" => %error
-            );
-        }
-    }
-
     /// Returns the value of `FILE_KEY`.
-    fn sealed_file(ctx: &RpcContext<'_>) -> Option<String> {
+    fn file_location(ctx: &RpcContext<'_>) -> Option<String> {
         let value = ctx
             .request_headers()
             .iter()
@@ -239,7 +221,7 @@ impl TaskApi {
                 request.set_task_id(caller.task.task_id.clone());
                 request.set_lease_epoch(caller.task.epoch);
                 request.set_wait_ms(request.get_wait_ms().min(SHARD_WAIT_MS_MAX));
-                let control_plane = api.control_plane(&caller.task);
+                let control_plane = api.parts.control_plane_of(&caller.task);
                 let response = retry_until_fenced(&caller, &api.parts.table, || {
                     control_plane.next_shards(&request)
                 })?;
@@ -266,22 +248,15 @@ impl TaskApi {
     ) {
         let api = self.clone();
         let caller = self.live_caller(&ctx);
-        let opens_files = Self::sealed_file(&ctx).is_some();
+        let opens_files = Self::file_location(&ctx).is_some();
         self.calls.spawn(lease_of(&caller), move || {
             let model = caller.and_then(|caller| {
                 let request = block_on(read_single(&mut stream))?;
                 let version = request.get_version_given().then_some(request.get_version());
-                let parts = &api.parts;
-                let control_plane = api.control_plane(&caller.task);
-                retry_until_fenced(&caller, &parts.table, || {
-                    let id = model_cache::resolve(&caller.task, version, control_plane.as_ref())?;
-                    parts.models.get(&caller.task, &id, control_plane.as_ref())
-                })
-                .inspect(|model| {
-                    caller.task.note_served_model(model.version, model.blake3);
-                    api.states.note_model(&caller.task);
-                })
-                .map(|model| (model, request.get_offset()))
+                let model = api.parts.model(&caller, version)?;
+                caller.task.note_served_model(model.version, model.blake3, Arc::new(model.clone()));
+                api.states.note_model(&caller.task);
+                Ok((model, request.get_offset()))
             });
             // This fails only if the caller has ended the call.
             let _ = match model {
@@ -294,25 +269,19 @@ impl TaskApi {
         });
     }
 
-    fn receive_upload<Chunk: UploadChunk>(
+    /// Runs `answer` on a thread of its own.
+    fn answer_upload<Chunk: Send + 'static>(
         &self,
         ctx: RpcContext<'_>,
-        mut stream: RequestStream<Chunk>,
-        sink: ClientStreamingSink<Ack>,
-        send: fn(&Self, &Caller, Received<Chunk>) -> Result<Ack, RpcStatus>,
+        (mut stream, sink): (RequestStream<Chunk>, ClientStreamingSink<Ack>),
+        answer: impl FnOnce(&Self, &Caller, &mut RequestStream<Chunk>) -> Result<Ack, RpcStatus>
+        + Send
+        + 'static,
     ) {
         let api = self.clone();
         let caller = self.live_caller(&ctx);
-        let file = Self::sealed_file(&ctx);
         self.calls.spawn(lease_of(&caller), move || {
-            let answer = caller.and_then(|caller| {
-                let received = match file {
-                    Some(location) => receive_file(&mut stream, &caller.task, &location)?,
-                    None => receive_stream(&mut stream, &caller.task, &api.spools)?,
-                };
-                send(&api, &caller, received)
-            });
-            let sent = match answer {
+            let sent = match caller.and_then(|caller| answer(&api, &caller, &mut stream)) {
                 Ok(ack) => sink.success(ack),
                 Err(status) => sink.fail(status),
             };
@@ -325,103 +294,38 @@ impl TaskApi {
     fn send_first_model(
         &self,
         caller: &Caller,
-        received: Received<InitModelChunk>,
+        stream: &mut RequestStream<InitModelChunk>,
     ) -> Result<Ack, RpcStatus> {
-        let Received { head, body } = received;
-        let control_plane = self.control_plane(&caller.task);
+        let Received { mut head, body } = receive_stream(stream, &caller.task, &self.spools)?;
+        head.digest = compare(&head.digest, sha256_of(&body))?;
+        let control_plane = self.parts.control_plane_of(&caller.task);
         let ack = retry_until_fenced(caller, &self.parts.table, || {
-            control_plane.init_model(&head, &mut body.reader())
+            control_plane.init_model(&head, &mut SourceReader::new(&body))
         })?;
         // A success with a reason means that the model was not compared with the job's.
-        if ack.success && ack.reason.is_empty() {
-            self.keep_first_model(&caller.task, &head.digest, &body);
+        if ack.success
+            && ack.reason.is_empty()
+            && let Err(error) = self.parts.models.keep_first(&caller.task, &head.digest, &body)
+        {
+            warn!(self.parts.logger, "first model not cached; it will be downloaded";
+                "error" => %error);
         }
         Ok(ack)
     }
 
+    /// `location` is that of the trainer's buffer, unless the stream has the bytes.
     fn send_gradient(
         &self,
         caller: &Caller,
-        received: Received<GradientChunk>,
+        stream: &mut RequestStream<GradientChunk>,
+        location: Option<String>,
     ) -> Result<Ack, RpcStatus> {
-        let Received { mut head, body } = received;
-        let control_plane = self.control_plane(&caller.task);
-        let file = Arc::new(body);
-        let send = |head: &GradientChunk| {
-            retry_until_fenced(caller, &self.parts.table, || {
-                control_plane.send_gradients(head, &mut file.reader())
-            })
-        };
-        if !head.offered_digest.is_empty() {
-            // The process adds the state of its shard to an earlier gradient, or has replayed one.
-            head.clear_blake3();
-            return send(&head);
-        }
-        head.model_blake3 = caller.task.served_model(head.round).map(Vec::from).unwrap_or_default();
-        self.states.note_gradient(&caller.task, &mut head);
-        let mut ack = match self.offer(caller, &head, &file)? {
-            Some(ack) => ack,
-            None => send(&head)?,
-        };
-        reach(Point::GradientAcked);
-        self.acks.append(&head, &ack).map_err(|error| {
-            warn!(self.parts.logger, "acknowledgement not written"; "error" => %error);
-            status(
-                RpcStatusCode::UNAVAILABLE,
-                format!("failed to write the acknowledgement to a file: {error}"),
-            )
-        })?;
-        reach(Point::GradientNoted);
-        ack.digest = head.take_blake3();
-        Ok(ack)
-    }
-
-    /// Keeps a gradient at the slice port, and enters it into the ledger. Returns `None` if the
-    /// replicas must get its bytes. Blocks.
-    fn offer(
-        &self,
-        caller: &Caller,
-        head: &GradientChunk,
-        file: &Arc<Body>,
-    ) -> Result<Option<Ack>, RpcStatus> {
         let task = &caller.task;
-        let parts = &self.parts;
-        let control_plane = self.control_plane(&caller.task);
-        let is_large = head.total_bytes >= OFFERED_BYTES_MIN;
-        let Some(holder) =
-            task.holder.as_ref().filter(|holder| is_large && holder.should_offer(head.round))
-        else {
-            return Ok(None);
+        let received = match location {
+            Some(at) => receive_buffer(stream, task, open_file_of(task, &self.parts.table, &at)?)?,
+            None => receive_stream(stream, task, &self.spools)?,
         };
-        let layout = model_cache::resolve(task, Some(head.round), control_plane.as_ref())
-            .and_then(|id| parts.models.get(task, &id, control_plane.as_ref()))
-            .ok()
-            .and_then(|it| it.layout());
-        if layout.is_none_or(|layout| {
-            holder.hold(head.round, &head.blake3, layout, file.clone()).is_err()
-        }) {
-            return Ok(None);
-        }
-        reach(Point::GradientHeld);
-        let cause = match parts.slices.port_with(&holder.token) {
-            Ok(port) => {
-                let mut offer =
-                    GradientChunk { holder: Some(port).into(), total_bytes: 0, ..head.clone() };
-                offer.offered_digest = offer.take_blake3();
-                let send = || control_plane.send_gradients(&offer, &mut std::io::empty());
-                let ack = retry_until_fenced(caller, &parts.table, send)?;
-                if ack.failure != FailureReason::REASON_UPLOAD_INCOMPLETE {
-                    holder.note_offer(head.round, true);
-                    return Ok(Some(ack));
-                }
-                ack.reason
-            }
-            Err(error) => error.to_string(),
-        };
-        holder.note_offer(head.round, false);
-        warn!(parts.logger, "the replicas store this gradient, which is slower; see --slice-addr";
-            "job" => &task.job_id, "cause" => cause);
-        Ok(None)
+        self.gradients.send(caller, received)
     }
 }
 
@@ -456,7 +360,6 @@ fn describe_task(task: &TaskContext, _: HelloRequest) -> Result<HelloResponse, R
     response.set_config_json(task.config_json.clone());
     response.set_init_task(task.init_task);
     response.set_node_id(task.node_id.clone());
-    response.set_opens_files(true);
     response.optimizer = task.optimizer.clone().into();
     response.set_outputs(task.outputs.clone().into());
     Ok(response)

@@ -10,12 +10,11 @@ use futures::executor::block_on;
 use grpcio::{RequestStream, RpcStatus, RpcStatusCode};
 use raftgrid_proto::limits::ARTIFACT_BYTES_MAX;
 use raftgrid_proto::v1::{
-    AwaitStateRequest, AwaitStateResponse, FailureReason, GetStateRequest, GradientChunk,
-    KeepStateResponse, NextShardsResponse, StateChunk, StatePart,
+    AwaitStateRequest, AwaitStateResponse, GetStateRequest, GradientChunk, KeepStateResponse,
+    NextShardsResponse, StateChunk, StatePart,
 };
 use raftgrid_rpc::request::read_single;
-use raftgrid_rpc::status::{failure, invalid, status};
-use raftgrid_worker::files::sealed;
+use raftgrid_rpc::status::{invalid, status};
 use raftgrid_worker::states::{Keeper, StateFile};
 use raftgrid_worker::{ControlPlane, TaskContext, TaskTable};
 use slog::{Logger, warn};
@@ -24,7 +23,7 @@ use crate::limits::STATE_WAIT;
 use crate::retry::control_plane_status;
 use crate::slice_port::SliceServer;
 use crate::slices::GrpcSliceClient;
-use crate::upload::broken;
+use crate::upload::{broken, not_readable, open_file_of};
 
 pub(crate) struct StateService {
     pub(crate) control_plane: Arc<dyn ControlPlane>,
@@ -75,13 +74,8 @@ impl StateService {
         if part.location.is_empty() {
             return state.add_bytes(&part.data, &self.folder).map_err(not_kept);
         }
-        let is_caller =
-            |token: &str| self.table.by_token(token).is_some_and(|it| it.lease() == task.lease());
-        let file = sealed::open_temporary(&part.location, is_caller);
-        file.and_then(|file| state.add_range(file, part.start, part.length)).map_err(|error| {
-            let reason = FailureReason::REASON_FILE_NOT_READABLE;
-            failure(RpcStatusCode::UNIMPLEMENTED, reason, error.to_string())
-        })
+        let file = open_file_of(task, &self.table, &part.location)?;
+        state.add_range(file, part.start, part.length).map_err(not_readable)
     }
 
     pub(crate) fn await_upload(

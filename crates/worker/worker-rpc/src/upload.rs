@@ -5,7 +5,7 @@ use raftgrid_os::digest::Hasher;
 use raftgrid_proto::limits::MODEL_BYTES_MAX;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 
 use futures::TryStreamExt;
 use futures::executor::block_on;
@@ -17,11 +17,11 @@ use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::v1::{FailureReason, GradientChunk, InitModelChunk};
 use raftgrid_rpc::chunk::{ChunkError, Sequence};
 use raftgrid_rpc::status::{failure, invalid, status};
-use raftgrid_worker::TaskContext;
 use raftgrid_worker::files::sealed;
-use raftgrid_worker::parallel::blake3_of;
+use raftgrid_worker::{TaskContext, TaskTable};
 
 use crate::limits::FILE_PIECE_BYTES;
+use crate::source_reader::SourceReader;
 use crate::spool::{Spool, Spools};
 
 /// A chunk of a gradient or an initial model.
@@ -35,14 +35,12 @@ pub(crate) trait UploadChunk: Message {
     /// Sets the task and the size. The task is that of the caller's token, not what the process
     /// says.
     fn describe(&mut self, task: &TaskContext, total_bytes: u64);
-    /// Sets the digest that the cluster needs. Fails if the process has announced another one.
-    fn set_digest_of(&mut self, body: &Body) -> Result<(), RpcStatus>;
     /// Returns the job and task that the process has set.
     fn claimed_task(&self) -> (&str, &str);
 }
 
 macro_rules! upload_chunk {
-    ($type:ty, $received:expr, $own:expr, $set_digest:expr) => {
+    ($type:ty, $received:expr, $own:expr) => {
         impl UploadChunk for $type {
             const RECEIVED: Option<Point> = $received;
             fn take_parts(&mut self) -> (u64, u32, Vec<u8>) {
@@ -62,9 +60,6 @@ macro_rules! upload_chunk {
                 self.set_total_bytes(total_bytes);
                 ($own)(self, task);
             }
-            fn set_digest_of(&mut self, body: &Body) -> Result<(), RpcStatus> {
-                ($set_digest)(self, body)
-            }
             fn claimed_task(&self) -> (&str, &str) {
                 (self.get_job_id(), self.get_task_id())
             }
@@ -72,8 +67,8 @@ macro_rules! upload_chunk {
     };
 }
 
-upload_chunk!(GradientChunk, Some(Point::GradientReceived), describe_gradient, hash_gradient);
-upload_chunk!(InitModelChunk, None, describe_model, hash_model);
+upload_chunk!(GradientChunk, Some(Point::GradientReceived), describe_gradient);
+upload_chunk!(InitModelChunk, None, describe_model);
 
 fn describe_gradient(head: &mut GradientChunk, task: &TaskContext) {
     head.set_worker_id(task.node_id.clone());
@@ -86,22 +81,14 @@ fn describe_model(head: &mut InitModelChunk, _: &TaskContext) {
     head.clear_offered_digest();
 }
 
-/// A gradient gets a SHA-256 only to compare it with an announced one.
-fn hash_gradient(head: &mut GradientChunk, body: &Body) -> Result<(), RpcStatus> {
-    if !head.digest.is_empty() {
-        compare(&head.take_digest(), body.sha256())?;
-    }
-    head.blake3 = compare(&head.blake3, blake3_of(body).map_err(io::Error::other))?;
-    Ok(())
-}
-
-fn hash_model(head: &mut InitModelChunk, body: &Body) -> Result<(), RpcStatus> {
-    head.digest = compare(&head.digest, body.sha256())?;
-    Ok(())
+pub(crate) fn sha256_of(file: &(dyn Source + Sync)) -> io::Result<[u8; 32]> {
+    let mut hash = Hasher::sha256();
+    io::copy(&mut BufReader::with_capacity(FILE_PIECE_BYTES, SourceReader::new(file)), &mut hash)?;
+    Ok(hash.digest())
 }
 
 /// Returns the digest that was found, unless another one was announced.
-fn compare(announced: &[u8], found: io::Result<[u8; 32]>) -> Result<Vec<u8>, RpcStatus> {
+pub(crate) fn compare(announced: &[u8], found: io::Result<[u8; 32]>) -> Result<Vec<u8>, RpcStatus> {
     let found = found.map_err(|error| {
         status(RpcStatusCode::UNAVAILABLE, format!("failed to read the upload: {error}"))
     })?;
@@ -118,14 +105,12 @@ pub(crate) struct Received<Chunk> {
 }
 
 impl<Chunk: UploadChunk> Received<Chunk> {
-    /// Verifies the content, and completes its description. Blocks.
-    fn new(mut head: Chunk, body: Body, task: &TaskContext) -> Result<Self, RpcStatus> {
-        head.set_digest_of(&body)?;
+    fn new(mut head: Chunk, body: Body, task: &TaskContext) -> Self {
         head.describe(task, body.total_bytes);
         if let Some(point) = Chunk::RECEIVED {
             reach(point);
         }
-        Ok(Self { head, body })
+        Self { head, body }
     }
 }
 
@@ -138,17 +123,13 @@ pub(crate) struct Body {
 enum Content {
     /// The process sent it in a stream.
     Spool(Mutex<Spool>),
-    /// The process has it in a sealed file.
+    /// The process has it at the start of a file, and can still change it.
     File(File),
 }
 
 impl Body {
     pub(crate) fn from_spool(spool: Spool, total_bytes: u64) -> Self {
         Self { content: Content::Spool(Mutex::new(spool)), total_bytes }
-    }
-
-    pub(crate) fn reader(&self) -> impl Read + Seek {
-        BodyReader { body: self, offset: 0 }
     }
 
     fn read_exact_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
@@ -161,12 +142,6 @@ impl Body {
             }
         }
     }
-
-    fn sha256(&self) -> io::Result<[u8; 32]> {
-        let mut hash = Hasher::sha256();
-        io::copy(&mut BufReader::with_capacity(FILE_PIECE_BYTES, self.reader()), &mut hash)?;
-        Ok(hash.digest())
-    }
 }
 
 impl Source for Body {
@@ -176,33 +151,6 @@ impl Source for Body {
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<(), SourceError> {
         self.read_exact_at(offset, buffer).map_err(SourceError::new)
-    }
-}
-
-struct BodyReader<'a> {
-    body: &'a Body,
-    offset: u64,
-}
-
-impl Read for BodyReader<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let left = self.body.total_bytes.saturating_sub(self.offset);
-        let length = left.min(buffer.len() as u64);
-        self.body.read_exact_at(self.offset, &mut buffer[..length as usize])?;
-        self.offset += length;
-        Ok(length as usize)
-    }
-}
-
-impl Seek for BodyReader<'_> {
-    fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
-        let offset = match position {
-            SeekFrom::Start(offset) => Some(offset),
-            SeekFrom::End(distance) => self.body.total_bytes.checked_add_signed(distance),
-            SeekFrom::Current(distance) => self.offset.checked_add_signed(distance),
-        };
-        self.offset = offset.ok_or(io::ErrorKind::InvalidInput)?;
-        Ok(self.offset)
     }
 }
 
@@ -232,41 +180,43 @@ fn receive_head<Chunk: UploadChunk>(
     Ok(head)
 }
 
-/// Receives an upload whose content is in a sealed file of the process. The stream has one chunk,
-/// which describes it. Blocks.
-///
-/// Fails with `REASON_FILE_NOT_READABLE` if the file can't be opened here. The process then sends
-/// the bytes in a stream.
-pub(crate) fn receive_file<Chunk: UploadChunk>(
-    stream: &mut RequestStream<Chunk>,
+/// The process then sends the bytes in a stream.
+pub(crate) fn not_readable(error: io::Error) -> RpcStatus {
+    let message = format!("failed to open the caller's file: {error}");
+    failure(RpcStatusCode::UNIMPLEMENTED, FailureReason::REASON_FILE_NOT_READABLE, message)
+}
+
+/// Opens a temporary file of one of the task's processes.
+pub(crate) fn open_file_of(
     task: &TaskContext,
+    table: &TaskTable,
     location: &str,
-) -> Result<Received<Chunk>, RpcStatus> {
-    let mut head = receive_head(stream, task)?;
-    let unreadable = |error: std::io::Error| {
-        let message = format!("failed to open the caller's file: {error}");
-        failure(RpcStatusCode::UNIMPLEMENTED, FailureReason::REASON_FILE_NOT_READABLE, message)
-    };
-    let file = sealed::open(location).map_err(unreadable)?;
-    let found = file.metadata().map_err(unreadable)?;
-    // The location could name a model that the worker keeps for another group.
-    if task.uid.is_some_and(|uid| uid != found.uid()) {
-        return Err(unreadable(std::io::Error::other("it belongs to another user")));
+) -> Result<File, RpcStatus> {
+    let is_caller =
+        |token: &str| table.by_token(token).is_some_and(|it| it.lease() == task.lease());
+    sealed::open_temporary(location, is_caller).map_err(not_readable)
+}
+
+/// Receives the raw values of a gradient in the shared buffer of its trainer. The stream has one
+/// chunk, which describes them. Blocks.
+pub(crate) fn receive_buffer(
+    stream: &mut RequestStream<GradientChunk>,
+    task: &TaskContext,
+    buffer: File,
+) -> Result<Received<GradientChunk>, RpcStatus> {
+    let head = receive_head(stream, task)?;
+    // Without it, the worker would keep bytes that the process can change.
+    if !head.has_raw() || !head.offered_digest.is_empty() {
+        return Err(invalid("raw", "must describe the values in a file"));
     }
-    let total_bytes = found.len();
-    if total_bytes > MODEL_BYTES_MAX {
-        return Err(chunk_status(&ChunkError::TooLong(MODEL_BYTES_MAX)));
-    }
-    if head.announced_bytes() != total_bytes {
-        return Err(chunk_status(&ChunkError::Short {
-            got: total_bytes,
-            expected: head.announced_bytes(),
-        }));
-    }
-    if !head.take_parts().2.is_empty() || block_on(stream.try_next()).map_err(broken)?.is_some() {
+    if !head.data.is_empty() || block_on(stream.try_next()).map_err(broken)?.is_some() {
         return Err(invalid("data", "must be empty if the bytes are in a file"));
     }
-    Received::new(head, Body { content: Content::File(file), total_bytes }, task)
+    let total_bytes = head.total_bytes;
+    if total_bytes > buffer.metadata().map_err(not_readable)?.len() {
+        return Err(invalid("total_bytes", "is more than the file has"));
+    }
+    Ok(Received::new(head, Body { content: Content::File(buffer), total_bytes }, task))
 }
 
 /// Receives an upload in a stream. Blocks.
@@ -297,7 +247,7 @@ pub(crate) fn receive_stream<Chunk: UploadChunk>(
     let received = sequence.received();
     let announced = (total_bytes > 0).then_some(total_bytes);
     sequence.finish(announced).map_err(|error| chunk_status(&error))?;
-    Received::new(head, Body::from_spool(body, received), task)
+    Ok(Received::new(head, Body::from_spool(body, received), task))
 }
 
 /// Returns ABORTED if the bytes may be sent again, and another code if the sender made a mistake.

@@ -10,19 +10,17 @@ use raftgrid_aggregation::slices::{
     RoundBackoff, SliceCall, SliceCallback, SliceClient, SliceError, SlicedGradient, Slicing,
     fetch_request, sum_slice,
 };
-use raftgrid_aggregation::{Layout, Source, ValidationError, ValidationLimits};
+use raftgrid_aggregation::{Layout, ValidationError, ValidationLimits};
 use raftgrid_base::panics::contain;
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::v1::{
     GetSliceRequest, NextShardsResponse, Slice, SlicePort, SliceResponse, SumSliceRequest,
 };
 
-use crate::parallel::{threads_for, try_map};
+use crate::limits::HELD_PER_SHARD_MAX;
+use crate::parallel::{SharedFile, threads_for, try_map};
 
-/// The file of a gradient.
-pub type GradientFile = Arc<dyn Source + Send + Sync>;
-
-type Held = Arc<(SlicedGradient, GradientFile)>;
+type Held = Arc<(SlicedGradient, SharedFile)>;
 
 /// The slices of one update that this worker has summed.
 #[derive(Default)]
@@ -104,8 +102,9 @@ impl Holder {
 
     /// Returns whether to offer a gradient of this round. Otherwise the replicas store it.
     pub fn should_offer(&self, round: u64) -> bool {
+        let has_room = self.gradients.lock().len() < self.shards * HELD_PER_SHARD_MAX;
         let offers = self.offers.lock();
-        offers.are_allowed && offers.refusals.allows(round)
+        has_room && offers.are_allowed && offers.refusals.allows(round)
     }
 
     /// Returns whether to fetch updates from the other workers. A worker that the replicas can't
@@ -122,14 +121,14 @@ impl Holder {
         round: u64,
         digest: &[u8],
         model: Layout,
-        file: GradientFile,
+        file: SharedFile,
     ) -> Result<(), ValidationError> {
         let limits =
             ValidationLimits { norm_max: Some(NORM_LIMIT_DEFAULT), ..ValidationLimits::default() };
         let gradient = SlicedGradient::open(Arc::new(Slicing::new(model)), file.as_ref(), &limits)?;
-        let indices = Vec::from_iter(0..gradient.slicing().count());
-        let summarize = |index: &usize| gradient.summarize(*index, file.as_ref());
-        let summaries = try_map(&indices, threads_for(file.total_bytes()), summarize)?;
+        let indices = 0..gradient.slicing().count();
+        let summarize = |index| gradient.summarize(index, file.as_ref());
+        let summaries = try_map(indices, threads_for(file.total_bytes()), summarize)?;
         let gradient = gradient.with_summaries(&summaries, &limits)?;
         if raftgrid_base::mutant::on("slice_survives_withdrawal")
             && self.gradients.lock().keys().all(|it| it.1 != round)
@@ -271,7 +270,7 @@ impl Holder {
 #[cfg(test)]
 mod tests {
     use raftgrid_aggregation::slices::hash_of;
-    use raftgrid_aggregation::{Dtype, SourceError, TensorSpec};
+    use raftgrid_aggregation::{Dtype, Source, SourceError, TensorSpec};
     use raftgrid_proto::v1::SliceInput;
 
     use super::*;

@@ -32,6 +32,7 @@
 mod checkpoints;
 pub mod config;
 pub mod control_plane;
+pub mod encoding;
 pub mod executor;
 pub mod files;
 mod generation;

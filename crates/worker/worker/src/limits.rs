@@ -50,6 +50,8 @@ pub const TASK_DIRS_KEPT: usize = 64;
 /// Models up to this many bytes are kept in sealed memory, and larger ones in a read-only file.
 /// Processes map both.
 pub const MODEL_IN_MEMORY_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// An attempt holds at most so many gradients for each shard of its job. The replicas store others.
+pub const HELD_PER_SHARD_MAX: usize = 2;
 /// Versions of a model that are cached for each job.
 pub const MODELS_KEPT: usize = 2;
 /// Jobs with cached models. The least recently used one loses them.

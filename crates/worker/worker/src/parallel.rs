@@ -1,13 +1,17 @@
 //! Runs a few blocking calls at the same time.
 
 use std::panic::resume_unwind;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::Arc;
 use std::thread;
 
+use parking_lot::Mutex;
 use raftgrid_aggregation::{Source, SourceError};
 use raftgrid_os::digest::{BLAKE3_BLOCK_BYTES, Blake3Block, Hasher};
 
 use crate::limits::BYTES_PER_THREAD_MIN;
+
+/// A gradient or a model that several threads can read.
+pub type SharedFile = Arc<dyn Source + Send + Sync>;
 
 /// Returns how many threads should share a pass over so many bytes.
 pub(crate) fn threads_for(total_bytes: u64) -> usize {
@@ -18,9 +22,7 @@ pub(crate) fn threads_for(total_bytes: u64) -> usize {
 /// Returns the BLAKE3 of a file. It uses all cores for a large one.
 pub fn blake3_of(file: &(dyn Source + Sync)) -> Result<[u8; 32], SourceError> {
     let read = |offset: u64| {
-        let length = (file.total_bytes() - offset).min(BLAKE3_BLOCK_BYTES as u64);
-        let mut block = vec![0; length as usize];
-        file.read_at(offset, &mut block).map(|()| block)
+        file.read_range(offset..file.total_bytes().min(offset + BLAKE3_BLOCK_BYTES as u64))
     };
     let offsets = Vec::from_iter((0..file.total_bytes()).step_by(BLAKE3_BLOCK_BYTES));
     if offsets.len() <= 1 {
@@ -31,25 +33,25 @@ pub fn blake3_of(file: &(dyn Source + Sync)) -> Result<[u8; 32], SourceError> {
 }
 
 /// Returns the results in the order of the items. After an error, no further item is begun.
-pub(crate) fn try_map<I: Sync, T: Send, E: Send>(
-    items: &[I],
+pub(crate) fn try_map<I: Send, T: Send, E: Send>(
+    items: impl IntoIterator<Item = I, IntoIter: ExactSizeIterator + Send>,
     threads: usize,
-    work: impl Fn(&I) -> Result<T, E> + Sync,
+    work: impl Fn(I) -> Result<T, E> + Sync,
 ) -> Result<Vec<T>, E> {
-    let next = AtomicUsize::new(0);
+    let items = items.into_iter().enumerate();
+    let threads = threads.min(items.len());
+    let waiting = Mutex::new(Some(items));
+    let next_item = || waiting.lock().as_mut()?.next();
     let take_items = || {
         let mut done = Vec::new();
-        loop {
-            let at = next.fetch_add(1, Ordering::Relaxed);
-            let Some(item) = items.get(at) else { return Ok(done) };
-            let result = work(item).inspect_err(|_| next.store(items.len(), Ordering::Relaxed));
-            done.push((at, result?));
+        while let Some((at, item)) = next_item() {
+            done.push((at, work(item).inspect_err(|_| *waiting.lock() = None)?));
         }
+        Ok(done)
     };
     let mut all = Vec::new();
     thread::scope(|scope| {
-        let helpers: Vec<_> =
-            (1..threads.min(items.len())).map(|_| scope.spawn(take_items)).collect();
+        let helpers: Vec<_> = (1..threads).map(|_| scope.spawn(take_items)).collect();
         all.extend(take_items()?);
         for helper in helpers {
             all.extend(helper.join().unwrap_or_else(|panic| resume_unwind(panic))?);

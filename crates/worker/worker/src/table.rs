@@ -13,6 +13,7 @@ use sha2::{Digest, Sha256};
 use crate::executor::LeaseId;
 use crate::holder::Holder;
 use crate::meter::Meter;
+use crate::parallel::SharedFile;
 
 /// Properties of an attempt that never change.
 #[derive(Clone, Debug, Default)]
@@ -20,8 +21,6 @@ pub struct TaskFacts {
     pub node_id: String,
     /// The group that owns the task.
     pub group: String,
-    /// The user of its processes, if that isn't the worker's.
-    pub uid: Option<u32>,
     /// The job; empty for a task without one.
     pub job_id: String,
     /// When the job was submitted, in cluster time. A later job may have the same name.
@@ -50,6 +49,17 @@ pub struct TaskFacts {
     pub holder: Option<Arc<Holder>>,
 }
 
+struct ServedModel {
+    version: u64,
+    file: SharedFile,
+}
+
+impl std::fmt::Debug for ServedModel {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("ServedModel").field("version", &self.version).finish_non_exhaustive()
+    }
+}
+
 /// A running attempt, as its process sees it.
 #[derive(Debug, Default)]
 pub struct TaskContext {
@@ -62,6 +72,7 @@ pub struct TaskContext {
     announced_models: Mutex<BTreeMap<u64, ModelId>>,
     /// By version: the BLAKE3 of the models that its process has got.
     served_models: Mutex<BTreeMap<u64, [u8; 32]>>,
+    last_model: Mutex<Option<ServedModel>>,
     /// The workers that hold the states of its newest steps, by the epochs of these states.
     pub state_holders: Mutex<BTreeMap<u64, SlicePort>>,
 }
@@ -93,6 +104,7 @@ impl TaskContext {
 
     /// Marks the lease as lost.
     pub fn fence(&self) {
+        *self.last_model.lock() = None;
         self.fenced.store(true, Ordering::SeqCst);
     }
 
@@ -136,8 +148,16 @@ impl TaskContext {
         self.served_models.lock().get(&version).copied()
     }
 
-    pub fn note_served_model(&self, version: u64, blake3: [u8; 32]) {
+    /// Returns the model that the process has got last, if it has this version. The worker's cache
+    /// may have dropped it for the models of another trainer.
+    pub fn last_model(&self, version: u64) -> Option<SharedFile> {
+        let last = self.last_model.lock();
+        last.as_ref().filter(|last| last.version == version).map(|last| last.file.clone())
+    }
+
+    pub fn note_served_model(&self, version: u64, blake3: [u8; 32], file: SharedFile) {
         insert_model(&mut self.served_models.lock(), version, blake3);
+        *self.last_model.lock() = Some(ServedModel { version, file });
     }
 }
 

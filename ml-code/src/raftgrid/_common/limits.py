@@ -66,7 +66,7 @@ all weights are 0 fails."""
 REJECTED_STEPS_KEPT = 16_384
 """Rejected steps that a trainer remembers."""
 ONE_CHUNK_BYTES_MAX = 64 << 10
-"""Size of a gradient that is cheaper to send in one message than as a sealed file."""
+"""Size of a gradient that is cheaper to send in one message than in shared memory."""
 TENSOR_HEADERS_KEPT = 8
 """Headers of models and gradients that a process remembers. They are the same in each round."""
 CACHED_ELEMENTS = 1 << 16

@@ -50,20 +50,20 @@ class Delta:
     model."""
 
     def __init__(self, before: np.ndarray, after: np.ndarray) -> None:
-        self._before = before
-        self._after = after
+        self.before = before
+        self.after = after
         self.dtype = before.dtype.newbyteorder("=")
         self.shape = before.shape
 
     def __array__(self, dtype: Any = None, copy: Optional[bool] = None) -> np.ndarray:
         with np.errstate(all="ignore"):
-            return np.asarray(self._before - self._after, dtype)
+            return np.asarray(self.before - self.after, dtype)
 
     def parts(self) -> Iterator[np.ndarray]:
         """Yields the elements in row-major order. A whole tensor would need new pages, which take
         longer than the subtraction."""
-        before = np.ravel(self._before)
-        after = np.ravel(self._after)
+        before = np.ravel(self.before)
+        after = np.ravel(self.after)
         for start in range(0, before.size, CACHED_ELEMENTS):
             part = slice(start, start + CACHED_ELEMENTS)
             yield np.asarray(Delta(before[part], after[part]), self.dtype)
@@ -335,10 +335,7 @@ def difference(model: Mapping[str, np.ndarray], other: Mapping[str, np.ndarray])
 
 def are_finite(values: Values) -> bool:
     """Reads each array once, and needs no memory. Of a delta, it reads only the new values."""
-    arrays = (
-        np.asarray(each._after if isinstance(each, Delta) else each)  # noqa: SLF001
-        for each in values.values()
-    )
+    arrays = (np.asarray(it.after if isinstance(it, Delta) else it) for it in values.values())
     with np.errstate(all="ignore"):
         # A sum is finite only if its terms are, but it can also overflow.
         return all(

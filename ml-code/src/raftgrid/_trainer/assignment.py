@@ -10,7 +10,8 @@ from typing import Any, Mapping, Optional, Tuple
 
 from .._aggregation.weighted_mean import mean_metrics
 from .._common.limits import NEGLIGIBLE_WEIGHT
-from .._tensors import gradient_encoding, nested_values, sketch, tensor_file
+from .._tensors import nested_values, sketch, tensor_file
+from .._tensors.raw_gradient import RawGradient
 from .._tensors.tensor_file import Params, Values
 from ..errors import RaftgridError, TensorFileError
 from .backend import GradientInfo, Outcome, PushResult, StepInfo
@@ -122,12 +123,12 @@ class Assignment:
         before = self.before.state
         if weight == 0.0:
             # It doesn't count, but the file must fit the model.
-            file = tensor_file.to_file(gradient_encoding.unchanged(self.model()))
+            raw = RawGradient.unchanged(self.model())
             state = script or before
             self.keeps_state = not script
         elif not tensor_file.are_finite(contribution):
             _log.warning("%s is skipped, because its gradient isn't finite", self.info)
-            file = tensor_file.to_file(gradient_encoding.unchanged(self.model()))
+            raw = RawGradient.unchanged(self.model())
             self.is_skipped = True
             self.keeps_state = True
             weight = NEGLIGIBLE_WEIGHT
@@ -136,7 +137,7 @@ class Assignment:
         else:
             self.trainer.check_model_was_loaded(self.info)
             try:
-                file = gradient_encoding.with_bits(contribution, self.trainer.bits)
+                raw = self.trainer.raw_gradient(self.info, contribution)
             except TensorFileError as error:
                 raise TensorFileError(f"{self.info}: {error}") from None
             state = script
@@ -144,9 +145,9 @@ class Assignment:
                 sketch.of_contribution(contribution) if self.trainer.has_tolerance else b""
             )
         if self.is_replay:
-            result = self._finish_replay(file, state)
+            result = self._finish_replay(raw, state)
         else:
-            result = self._send(file, weight, metrics, state, compute_s)
+            result = self._send(raw, weight, metrics, state, compute_s)
         if not result.ok and not (
             result.outcome is Outcome.MISMATCH and self.trainer.has_tolerance
         ):
@@ -162,7 +163,7 @@ class Assignment:
 
     def _send(
         self,
-        file: tensor_file.File,
+        raw: RawGradient,
         weight: float,
         metrics: str,
         state: Snapshot,
@@ -175,7 +176,7 @@ class Assignment:
         gradient = GradientInfo(
             weight, metrics, stored, rows, compute_s, self._sketch, self.is_skipped
         )
-        result = trainer.backend.push(info, file, gradient._replace(repeated_s=trainer.repeated_s))
+        result = trainer.backend.push(info, raw, gradient._replace(repeated_s=trainer.repeated_s))
         counts = result.ok and not result.is_repetition
         trainer.repeated_s = 0.0 if counts else trainer.repeated_s + compute_s
         is_with_worker = stored.replayed_rounds > 0 and not trainer.is_local
@@ -187,10 +188,10 @@ class Assignment:
                 trainer.states.keep(info.shard, self.after)
         return result
 
-    def _finish_replay(self, file: tensor_file.File, state: Snapshot) -> PushResult:
+    def _finish_replay(self, raw: RawGradient, state: Snapshot) -> PushResult:
         info = self.info
         self.after = Held(state.detached())
-        if info.gradient_digest != (digest := file.blake3()):
+        if info.gradient_digest != (digest := self.trainer.backend.digest_of(info, raw)):
             self.trainer.backend.send_digest(info.round, info.shard, digest, self._sketch)
             return PushResult(
                 Outcome.MISMATCH,

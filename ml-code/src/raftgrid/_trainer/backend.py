@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Dict, List, NamedTuple, Optional, Protocol, Sequence, Tuple
 
 from .._aggregation.round_rule import RoundRule
+from .._tensors.raw_gradient import RawGradient
 from .._tensors.tensor_file import Buffer, File
 from ..errors import RaftgridError
 from .data_rows import RowSpan
@@ -239,8 +240,15 @@ class Backend(Protocol):
         """Waits until half of the trainers of an elastic job have pushed, and returns the message
         of one of them. It is empty if the round ends before. Any thread can call it."""
 
-    def push(self, step: StepInfo, file: File, gradient: GradientInfo) -> PushResult:
-        """Sends a gradient. Doesn't use `file` after it returns."""
+    def detach(self, raw: RawGradient) -> RawGradient:
+        """Returns a copy, so that the script can change its arrays during `push`. It is valid until
+        the backend gets another gradient."""
+
+    def push(self, step: StepInfo, raw: RawGradient, gradient: GradientInfo) -> PushResult:
+        """Sends a gradient. Doesn't use `raw` after it returns."""
+
+    def digest_of(self, step: StepInfo, raw: RawGradient) -> bytes:
+        """Returns the digest that `push` would give a gradient. Raises TensorFileError."""
 
     def has_ended(self) -> bool:
         """Returns whether the job has ended. Any thread can call it."""

@@ -13,6 +13,7 @@ from typing import Optional, Tuple
 
 from .._aggregation.round_rule import RoundRule
 from .._generated.wire_limits import REPLAYED_ROUNDS_MAX
+from .._tensors.raw_gradient import RawGradient
 from .._tensors.tensor_file import File
 from . import job_folder
 from .backend import GradientInfo, JobInfo, Outcome, PushResult, StateId, StepInfo, StoredState
@@ -101,7 +102,8 @@ class FolderBackend(SoleTrainer):
     def await_pace(self, round: int) -> bytes:
         return b""
 
-    def push(self, step: StepInfo, file: File, gradient: GradientInfo) -> PushResult:
+    def push(self, step: StepInfo, raw: RawGradient, gradient: GradientInfo) -> PushResult:
+        file = raw.encode()
         folder = self._folder
         if folder.get("kill", step.round, step.shard):
             folder.delete("kill", step.round, step.shard)

@@ -12,6 +12,7 @@ from .._aggregation import weighted_mean
 from .._aggregation.round_rule import RoundRule
 from .._generated.wire_limits import SKIPPED_IN_A_ROW_MAX
 from .._tensors import gradient_encoding, tensor_file
+from .._tensors.raw_gradient import RawGradient
 from ..errors import RaftgridError, TensorFileError
 from ..seeds import shard_seed
 from .backend import GradientInfo, JobInfo, Outcome, PushResult, StepInfo
@@ -153,8 +154,8 @@ class LocalBackend(SoleTrainer):
     def wait_for_offers(self) -> None:
         return None
 
-    def push(self, step: StepInfo, file: tensor_file.File, gradient: GradientInfo) -> PushResult:
-        data = bytes(file)
+    def push(self, step: StepInfo, raw: RawGradient, gradient: GradientInfo) -> PushResult:
+        data = bytes(raw.encode())
         if self._is_stopped or step.round != len(self._models) - 1:
             return PushResult(Outcome.STALE, f"round {step.round} is closed")
         before = self._accepted.get(step.shard)

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import List, NamedTuple, NoReturn, Optional, Tuple
 
 from .._aggregation.round_rule import RoundRule
+from .._tensors.raw_gradient import RawGradient
 from .._tensors.tensor_file import File
 from ..errors import RaftgridError
 from .backend import GradientInfo, JobInfo, Outcome, PushResult, StepInfo
@@ -73,8 +74,8 @@ class ReplayBackend(SoleTrainer):
             VIEWER.begin(self._plan.view, is_loop=self._plan.pins_shards)
         return self._next
 
-    def push(self, step: StepInfo, file: File, gradient: GradientInfo) -> PushResult:
-        digest = file.blake3()
+    def push(self, step: StepInfo, raw: RawGradient, gradient: GradientInfo) -> PushResult:
+        digest = self.digest_of(step, raw)
         if step.round != self._next.round:
             return PushResult(Outcome.DUPLICATE, digest=digest)
         self._digests.append(digest)

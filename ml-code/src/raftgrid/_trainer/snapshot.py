@@ -45,6 +45,11 @@ class Location(NamedTuple):
     length: int
 
 
+def location_of(descriptor: int) -> str:
+    """Returns how workerd can open a file, as long as it is open here."""
+    return f"{os.getpid()} {descriptor} {os.fstat(descriptor).st_ino}"
+
+
 _Segment = Union[bytes, memoryview, _Range]
 
 
@@ -107,8 +112,7 @@ class Snapshot(File):
         """Yields where its large parts are in files of this process, and the other parts."""
         for segment in self.segments:
             if isinstance(segment, _Range) and _length(segment) > SMALL_STATE_BYTES_MAX:
-                descriptor = segment.file.descriptor
-                location = f"{os.getpid()} {descriptor} {os.fstat(descriptor).st_ino}"
+                location = location_of(segment.file.descriptor)
                 yield Location(location, segment.start, _length(segment))
             else:
                 yield Snapshot([segment])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Optional
 
+from .._tensors.raw_gradient import RawGradient
 from .._tensors.tensor_file import File
 from .backend import StateId, StepInfo
 from .snapshot import Snapshot
@@ -34,6 +35,12 @@ class SoleTrainer:
 
     def name_final_state(self, step: StepInfo, artifact: str) -> None:
         return None
+
+    def detach(self, raw: RawGradient) -> RawGradient:
+        return raw._replace(file=Snapshot.copy_of(raw.file))
+
+    def digest_of(self, step: StepInfo, raw: RawGradient) -> bytes:
+        return raw.encode().blake3()
 
     def send_digest(self, round: int, shard: int, digest: bytes, sketch: bytes) -> None:
         return None

@@ -16,7 +16,8 @@ from .._aggregation.round_rule import RoundRule
 from .._common.limits import REJECTED_STEPS_KEPT
 from .._tensors import adapter, frozen, pytree, tensor_file, torch_module
 from .._tensors.frozen import Description, FrozenFile
-from .._tensors.tensor_file import Buffer, File, Params
+from .._tensors.raw_gradient import RawGradient
+from .._tensors.tensor_file import Buffer, File, Params, Values
 from ..errors import RaftgridError, ScriptRefused
 from ..optimizer import DiLoCo, FedAdam, FedAvg, FedAvgM
 from . import memory
@@ -185,6 +186,11 @@ class Trainer:
                 self._description.check_equals(self._own_description)
             self._model_arrays = arrays
         return dict(self._model_arrays)
+
+    def raw_gradient(self, step: StepInfo, values: Values) -> RawGradient:
+        """Returns what the backend gets for a step. Raises TensorFileError."""
+        model = self._model_arrays if self._model_version == step.model_version else None
+        return RawGradient.of(values, self.bits, model or {})
 
     def model_sha256(self) -> str:
         return "" if self._model is None else hashlib.sha256(self._model).hexdigest()

@@ -12,6 +12,7 @@ import json
 import logging
 import os
 import random
+import sys
 import tempfile
 import time
 from collections import deque
@@ -43,13 +44,15 @@ from .._common.redaction import TASK_SECRETS
 from .._common.services import Service
 from .._generated import ml_pb2, types_pb2, workerd_pb2
 from .._generated.wire_limits import CHUNK_BYTES_MAX, MESSAGE_BYTES_MAX, MODEL_BYTES_MAX
+from .._tensors.raw_gradient import RawGradient
 from .._tensors.tensor_file import Buffer, File
-from ..errors import LeaseLost, RaftgridError, ScriptRefused, TransferError
+from ..errors import LeaseLost, RaftgridError, ScriptRefused, TensorFileError, TransferError
 from . import sealed_files
 from .backend import GradientInfo, JobInfo, Outcome, PushResult, StateId, StateIsGone, StepInfo
 from .data_rows import RowSpan
 from .fingerprint import platform_fingerprint
 from .model_download import Corrupt, ModelDownload
+from .shared_buffer import SharedBuffer, SharedCopy
 from .snapshot import Location, Snapshot
 
 T = TypeVar("T")
@@ -79,8 +82,8 @@ _OPTIONS = [
     ("grpc.enable_retries", 0),  # gRPC doesn't know which calls are safe to retry
 ]
 _FILE_KEY = "raftgrid-file"
-"""Metadata with the location of a sealed file, which replaces the bytes of a stream (see
-`sealed_files`)."""
+"""Metadata with the location of a file that replaces the bytes of a stream (see `sealed_files` and
+`shared_buffer`)."""
 
 
 class WorkerdBackend:
@@ -114,10 +117,10 @@ class WorkerdBackend:
         self._should_stop = False
         self._pins_shards = False
         self._replicas: Optional[Client] = None
-        # Whether models can arrive as sealed files, and whether gradients can be sent as such.
-        self._opens_files = sealed_files.available()
-        self._workerd_opens_files = False
-        self._offers_files = True
+        self._opens_models = True
+        """False after this process has failed to open a sealed file."""
+        self._shares_memory = sys.platform == "linux"
+        self._buffer: Optional[SharedBuffer] = None
         self.info = self._hello()
 
     def _hello(self) -> JobInfo:
@@ -126,7 +129,6 @@ class WorkerdBackend:
             "Hello",
             lambda: self._task.Hello(request, timeout=UNARY_TIMEOUT_S, metadata=self._metadata),
         )
-        self._workerd_opens_files = response.opens_files and self._opens_files
         self._optimizer = response.optimizer if response.HasField("optimizer") else None
         return JobInfo(
             job_id=response.job_id,
@@ -260,7 +262,7 @@ class WorkerdBackend:
             version_given=download.version is not None,
             offset=len(download.data),
         )
-        accepts_file = self._opens_files and not download.data
+        accepts_file = self._opens_models and not download.data
         metadata = (*self._metadata, (_FILE_KEY, "1")) if accepts_file else self._metadata
         # workerd answers when it has the whole model. This process doesn't know the size yet.
         stream = self._ml.GetModel(
@@ -275,7 +277,6 @@ class WorkerdBackend:
                 )
                 if location:
                     download.take_file(chunk, location)
-                    self._workerd_opens_files = True
                     return
                 download.take(chunk, is_first=number == 0)
         finally:
@@ -302,7 +303,7 @@ class WorkerdBackend:
             try:
                 send(state.parts())
             except grpc.RpcError as error:
-                if call_status.reason(error) != types_pb2.REASON_FILE_NOT_READABLE:
+                if not _is_file_not_readable(error):
                     raise
                 send([state])
 
@@ -403,7 +404,18 @@ class WorkerdBackend:
                 return
             time.sleep(COMMIT_POLL_S)
 
-    def push(self, step: StepInfo, file: File, gradient: GradientInfo) -> PushResult:
+    def detach(self, raw: RawGradient) -> RawGradient:
+        return raw._replace(file=self._share(raw.file) or Snapshot.copy_of(raw.file))
+
+    def digest_of(self, step: StepInfo, raw: RawGradient) -> bytes:
+        if raw.is_encoded and len(raw.file) <= ONE_CHUNK_BYTES_MAX:
+            return raw.file.blake3()
+        ack = self._send_gradient(raw, dict(round=step.round, shard=step.shard), is_replay=True)
+        if not ack.digest:
+            raise TensorFileError(f"{step}: {ack.reason}")
+        return bytes(ack.digest)
+
+    def push(self, step: StepInfo, raw: RawGradient, gradient: GradientInfo) -> PushResult:
         first: Dict[str, Any] = dict(
             round=step.round,
             shard=step.shard,
@@ -437,49 +449,63 @@ class WorkerdBackend:
             self._offered_round = step.round
         return _push_result(ack)
 
-    def _send_gradient(self, file: File, first: Dict[str, Any]) -> ml_pb2.Ack:
-        is_small = len(file) <= ONE_CHUNK_BYTES_MAX
-        if not is_small and self._workerd_opens_files and self._offers_files:
-            try:
-                return self._send_file(file, first)
-            except (sealed_files.Unavailable, OSError) as error:
-                _log.debug("gradients are streamed from now on: %s", error)
-                self._offers_files = False
-
-        def send() -> ml_pb2.Ack:
-            chunks = self._chunks(ml_pb2.GradientChunk, file, dict(first, blake3=file.blake3()))
-            timeout = _stream_timeout(len(file))
-            if is_small:
-                (chunk,) = chunks
-                return self._send_one_chunk(chunk, timeout=timeout, metadata=self._metadata)
-            return self._ml.SendGradients(chunks, timeout=timeout, metadata=self._metadata)
-
-        return self._call("SendGradients", send)
-
-    def _send_file(self, file: File, first: Dict[str, Any]) -> ml_pb2.Ack:
-        """Sends a gradient as a sealed file. Raises sealed_files.Unavailable if workerd can't open
-        it, and OSError if there isn't enough memory."""
-        with sealed_files.Sealed(file) as sealed:
-            chunk = ml_pb2.GradientChunk(
-                job_id=self.info.job_id,
-                task_id=self.info.task_id,
-                total_bytes=sealed.total_bytes,
-                **first,
+    def _send_gradient(
+        self, raw: RawGradient, first: Dict[str, Any], is_replay: bool = False
+    ) -> ml_pb2.Ack:
+        """Sends the values in shared memory if it can, and otherwise in a stream."""
+        copy = self._share(raw.file)
+        if copy or is_replay or not raw.is_encoded:
+            how = ml_pb2.RawGradient(
+                bits=raw.bits, is_subtracted=raw.model is not None, is_replay=is_replay
             )
-            metadata = (*self._metadata, (_FILE_KEY, sealed.location))
+            first = dict(first, raw=how)
+        if copy:
+            ack = self._call("SendGradients", partial(self._send_location, copy, first))
+            if ack is not None:
+                return ack
+        return self._call("SendGradients", partial(self._send_stream, raw.file, first))
 
-            def send() -> ml_pb2.Ack:
-                try:
-                    timeout = _stream_timeout(sealed.total_bytes)
-                    return self._ml.SendGradients(
-                        iter((chunk,)), timeout=timeout, metadata=metadata
-                    )
-                except grpc.RpcError as error:
-                    if call_status.reason(error) == types_pb2.REASON_FILE_NOT_READABLE:
-                        raise sealed_files.Unavailable(error.details()) from error
-                    raise
+    def _share(self, file: File) -> Optional[SharedCopy]:
+        """Returns None if the file must be streamed."""
+        if not self._shares_memory or len(file) <= ONE_CHUNK_BYTES_MAX:
+            return None
+        if isinstance(file, SharedCopy):
+            return file
+        if self._buffer is None or self._buffer.capacity_bytes < len(file):
+            self._buffer = None  # so that memory never holds two
+            try:
+                self._buffer = SharedBuffer(len(file))
+            except OSError as error:
+                self._stop_sharing(error)
+                return None
+        return self._buffer.copy(file)
 
-            return self._call("SendGradients", send)
+    def _stop_sharing(self, cause: object) -> None:
+        _log.debug("gradients are streamed from now on: %s", cause)
+        self._shares_memory = False
+        self._buffer = None
+
+    def _send_location(self, copy: SharedCopy, first: Dict[str, Any]) -> Optional[ml_pb2.Ack]:
+        """Returns None if workerd can't open the shared memory."""
+        chunk = ml_pb2.GradientChunk(total_bytes=len(copy), **first)
+        metadata = (*self._metadata, (_FILE_KEY, copy.buffer.location))
+        timeout = _stream_timeout(len(copy))
+        try:
+            return self._send_one_chunk(chunk, timeout=timeout, metadata=metadata)
+        except BaseException as error:
+            self._buffer = None  # workerd may still read it, so it must not get the next gradient
+            if not _is_file_not_readable(error):
+                raise
+            self._stop_sharing(error)
+            return None
+
+    def _send_stream(self, file: File, first: Dict[str, Any]) -> ml_pb2.Ack:
+        chunks = self._chunks(ml_pb2.GradientChunk, file, first)
+        timeout = _stream_timeout(len(file))
+        if len(file) <= ONE_CHUNK_BYTES_MAX:
+            (chunk,) = chunks
+            return self._send_one_chunk(chunk, timeout=timeout, metadata=self._metadata)
+        return self._ml.SendGradients(chunks, timeout=timeout, metadata=self._metadata)
 
     def _chunks(self, message: Callable[..., T], file: File, first: Dict[str, Any]) -> Iterator[T]:
         """Splits a file into messages. Only the first one has the fields `first` and the size."""
@@ -538,6 +564,7 @@ class WorkerdBackend:
 
     def close(self) -> None:
         self._channel.close()
+        self._buffer = None
 
     def _call(self, name: str, attempt: Callable[[], T]) -> T:
         """Repeats `attempt` until it succeeds, or fails with an error that a retry can't fix."""
@@ -606,6 +633,13 @@ def _state_messages(
             yield workerd_pb2.StatePart(**part._asdict())
         else:
             yield from (workerd_pb2.StatePart(data=data) for data in part.chunks(CHUNK_BYTES_MAX))
+
+
+def _is_file_not_readable(error: BaseException) -> bool:
+    return (
+        isinstance(error, grpc.RpcError)
+        and call_status.reason(error) == types_pb2.REASON_FILE_NOT_READABLE
+    )
 
 
 def _milliseconds(seconds: float) -> int:

@@ -19,11 +19,11 @@ from typing import Any, Callable, Dict, List, NamedTuple, Optional
 
 from .._common.limits import NEGLIGIBLE_WEIGHT
 from .._generated import exit_code
-from .._tensors.tensor_file import File, Params
+from .._tensors.raw_gradient import RawGradient
+from .._tensors.tensor_file import Params
 from .._trainer.backend import BatchSpan, GradientInfo, Outcome, StepInfo, StoredState
 from .._trainer.drain import Drain, exit_quietly
 from .._trainer.replay_backend import ReplayBackend
-from .._trainer.snapshot import Snapshot
 from .._trainer.trainer import Trainer
 from ..errors import ScriptRefused
 from . import _background, _messages, _start
@@ -273,7 +273,7 @@ class Rounds:
                     exit_quietly()  # the process was only there to verify
             elif self._island.rank == 0:
                 info = self._describe(result, own, report, compute_s)
-                sync.next_step = self._start_push(result.file, info, overlaps)
+                sync.next_step = self._start_push(result.raw, info, overlaps)
         return sync
 
     def _receive(self, sync: _Sync) -> Optional[List[Message]]:
@@ -303,7 +303,7 @@ class Rounds:
 
     def _compare(self, result: Contribution) -> None:
         step = self._step
-        digest = result.file.blake3()
+        digest = self._backend.digest_of(step, result.raw)
         self._backend.send_digest(step.round, step.shard, digest, result.sketch)
         if digest != step.gradient_digest:
             _log.warning("raftgrid: the replay of round %d differs from the ledger", step.round)
@@ -336,11 +336,13 @@ class Rounds:
             needs_main=needs_main,
         )
 
-    def _start_push(self, file: File, info: GradientInfo, overlaps: bool) -> Callable[[], StepInfo]:
+    def _start_push(
+        self, raw: RawGradient, info: GradientInfo, overlaps: bool
+    ) -> Callable[[], StepInfo]:
         if not overlaps:
-            step = self._push(file, info)
+            step = self._push(raw, info)
             return lambda: step
-        copy = Snapshot.copy_of(file)  # the next update changes the script's tensors
+        copy = self._backend.detach(raw)  # the next update changes the script's tensors
 
         def push_and_fetch() -> StepInfo:
             step = self._push(copy, info)
@@ -350,12 +352,12 @@ class Rounds:
 
         return _background.start(push_and_fetch)
 
-    def _push(self, file: File, info: GradientInfo) -> StepInfo:
+    def _push(self, raw: RawGradient, info: GradientInfo) -> StepInfo:
         """Returns the next step."""
         step = self._step
         # A trainer gets its step again if the leader has withdrawn the gradient.
         while step.round == self.round and not (step.is_after_end or step.must_restart):
-            pushed = self._backend.push(step, file, info)
+            pushed = self._backend.push(step, raw, info)
             if pushed.outcome is Outcome.REJECTED:
                 raise ScriptRefused(f"round {step.round} was rejected: {pushed.reason}")
             step = _start.next_step(self._backend)

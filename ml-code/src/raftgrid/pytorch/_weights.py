@@ -10,7 +10,8 @@ import torch
 from .._aggregation.round_rule import RoundRule
 from .._common.limits import SKETCHED_VALUES
 from .._tensors import frozen, gradient_encoding, sketch, tensor_file, torch_module
-from .._tensors.tensor_file import File, Params
+from .._tensors.raw_gradient import RawGradient
+from .._tensors.tensor_file import Params, Values
 from .._trainer.backend import StepInfo
 from .._trainer.trainer import Trainer
 from ..errors import ScriptRefused
@@ -37,7 +38,7 @@ class Averaging(NamedTuple):
 
 
 class Contribution(NamedTuple):
-    file: File
+    raw: RawGradient
     sketch: bytes = b""
     """Of the change since the last sync."""
 
@@ -78,7 +79,7 @@ class Weights:
             tensor.copy_(_midpoint(own, tensor) if tensor.is_floating_point() else own)
 
     def unchanged(self) -> Contribution:
-        return Contribution(tensor_file.to_file(gradient_encoding.unchanged(self._names)))
+        return Contribution(RawGradient.unchanged(self._names))
 
     def contribution(self, step: StepInfo) -> Contribution:
         """Only that of rank 0 has values. Raises ScriptRefused."""
@@ -98,9 +99,10 @@ class Weights:
             )
         loaded = {**model, **torch_module.as_loaded(self._module, model)}
         changes = {name: _sample(loaded[name]) - _sample(own[name]) for name in self._parameters()}
-        return Contribution(self._file(model, loaded, own), sketch.of_contribution(changes))
+        raw = self._trainer.raw_gradient(step, self._values(model, loaded, own))
+        return Contribution(raw, sketch.of_contribution(changes))
 
-    def _file(self, model: Params, loaded: Params, own: Params) -> File:
+    def _values(self, model: Params, loaded: Params, own: Params) -> Values:
         """loaded: `model` after the rounding to the dtypes of the module."""
         parameters = self._parameters()
         values: Dict[str, Any] = {}
@@ -115,7 +117,7 @@ class Weights:
             else:
                 change = gradient_encoding.change(loaded[name], own[name])
                 values[name + gradient_encoding.CHANGE_SUFFIX] = change
-        return gradient_encoding.with_bits(values, self._trainer.bits)
+        return values
 
     def _check_ranks_agree(self, own: Params) -> None:
         replicated = {

@@ -15,6 +15,7 @@ from typing import Any, Dict, NamedTuple, NoReturn, Optional
 from .._aggregation.round_rule import RoundRule
 from .._common.limits import SELFTEST_RECORDS_BYTES_MAX
 from .._tensors import gradient_encoding, pytree, tensor_file, torch_module
+from .._tensors.raw_gradient import RawGradient
 from .._trainer.backend import GradientInfo, Outcome, PushResult, StepInfo
 from .._trainer.fingerprint import platform_fingerprint
 from .._trainer.local_backend import LocalBackend
@@ -108,9 +109,9 @@ class _Backend(LocalBackend):
             )
         return result
 
-    def push(self, step: StepInfo, file: tensor_file.File, gradient: GradientInfo) -> PushResult:
+    def push(self, step: StepInfo, raw: RawGradient, gradient: GradientInfo) -> PushResult:
         position = len(self._accepted)
-        result = super().push(step, file, gradient)
+        result = super().push(step, raw, gradient)
         if result.outcome is Outcome.ACCEPTED:
             data = self._accepted[step.shard].data
             arrays = gradient_encoding.decode(tensor_file.from_bytes(self._models[-1]), data)

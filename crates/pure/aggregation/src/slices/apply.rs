@@ -301,7 +301,7 @@ impl Visitor for Step<'_> {
         let slots: &mut [Vec<u8>; N] =
             slots.as_mut_slice().try_into().map_err(|_| OptimizerError::State)?;
         let pieces = self.update.layout();
-        let decoded = self.update.decode(0..pieces.elements());
+        let decoded = self.update.decoded();
         let mut at = 0;
         for (piece, (spec, gradient)) in pieces.split(&decoded).enumerate() {
             let place = at..at + spec.bytes();

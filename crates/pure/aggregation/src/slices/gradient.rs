@@ -1,5 +1,6 @@
 //! A gradient as its holder sees it.
 
+use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -101,12 +102,7 @@ impl SlicedGradient {
     /// Reads a slice from the gradient's file. Panics unless the model has this slice.
     pub fn read(&self, index: usize, file: &dyn Source) -> Result<Slice, SourceError> {
         let read = |at: Range<u64>| {
-            let mut data = vec![0; (at.end - at.start) as usize];
-            if data.is_empty() {
-                Ok(data)
-            } else {
-                file.read_at(at.start, &mut data).map(|()| data)
-            }
+            if at.is_empty() { Ok(Vec::new()) } else { file.read_range(at).map(Cow::into_owned) }
         };
         let pieces = self.slicing.window(index).pieces.into_iter().map(|piece| {
             let place = &self.placed.places()[piece.tensor];

@@ -1,6 +1,7 @@
 //! Tests of the public functions of `raftgrid-aggregation`, in one binary.
 
 mod common;
+mod encoder;
 mod golden;
 mod properties;
 mod rounding;

@@ -174,6 +174,9 @@ fn check_gradient_head(chunk: &GradientChunk) -> Answer<()> {
     validate::size("sync_message", chunk.sync_message.len(), SYNC_MESSAGE_BYTES_MAX)?;
     validate::size("sketch", chunk.get_sketch().len(), SKETCH_BYTES_MAX)?;
     optional_digest("model_blake3", &chunk.model_blake3)?;
+    if chunk.has_raw() {
+        return Err(invalid("raw", "must be unset, because only workerd encodes gradients"));
+    }
     Ok(())
 }
 

@@ -1,5 +1,6 @@
 //! Tests the task API over real gRPC, as a Python process uses it, with a scripted control plane.
 
+mod raw_gradients;
 mod updates;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -260,7 +261,7 @@ fn with_token(token: &str) -> CallOption {
     with_file(token, "")
 }
 
-/// `file` is the place of a sealed file, or "".
+/// `file` is the location of a file, or "".
 fn with_file(token: &str, file: &str) -> CallOption {
     let mut metadata = MetadataBuilder::new();
     metadata.add_str("raftgrid-token", token).expect("plain text");
@@ -559,68 +560,6 @@ fn a_process_that_can_open_files_gets_the_place_of_the_model() {
             .eq(model)
     );
     fixture.control_plane.change(|script| assert_eq!(script.model_fetches, 1));
-}
-
-#[test]
-fn a_gradient_can_be_sent_in_a_sealed_file() {
-    let fixture = fixture();
-    let body = bytes(1_200_000);
-    let mut file = sealed::create().expect("this kernel has memfd");
-    file.write_all(&body).expect("it is not sealed yet");
-    let place = sealed::location_of(&file).expect("it is open");
-    let send = |chunks: Vec<GradientChunk>, place: &str| {
-        send(&fixture.client, chunks, with_file("secret", place))
-    };
-    let head = |bytes: &[u8]| {
-        let mut head = gradient(bytes)[0].clone();
-        head.clear_data();
-        vec![head]
-    };
-    let unsealed = status_of(send(head(&body), &place));
-    assert_eq!(unsealed.code(), RpcStatusCode::UNIMPLEMENTED, "the file can still change");
-    assert_eq!(
-        reason(&unsealed),
-        FailureReason::REASON_FILE_NOT_READABLE,
-        "{}",
-        unsealed.message()
-    );
-    sealed::seal(&file).expect("it allows sealing");
-    assert_eq!(status_of(send(head(&body), "1 2 3")).code(), RpcStatusCode::UNIMPLEMENTED);
-    assert_eq!(
-        status_of(send(head(&body[1..]), &place)).code(),
-        RpcStatusCode::ABORTED,
-        "the length differs"
-    );
-    let mut other = body.clone();
-    other[7] ^= 1;
-    assert_eq!(
-        status_of(send(head(&other), &place)).code(),
-        RpcStatusCode::ABORTED,
-        "the digest differs"
-    );
-    assert_eq!(
-        status_of(send(gradient(&body), &place)).code(),
-        RpcStatusCode::INVALID_ARGUMENT,
-        "the stream has data"
-    );
-    fixture.control_plane.change(|script| assert_eq!(script.gradients.len(), 0));
-
-    let mut unhashed = head(&body);
-    unhashed[0].clear_digest();
-    assert!(send(unhashed, &place).expect("accepted").get_success());
-    assert!(send(head(&body), &place).expect("accepted").get_success());
-    fixture.control_plane.change(|script| {
-        for (head, sent) in &script.gradients {
-            assert_eq!(
-                (head.get_lease_epoch(), head.get_shard(), head.get_total_bytes()),
-                (77, 2, 1_200_000)
-            );
-            assert_eq!(head.blake3, blake3(&body));
-            assert!(*sent == body);
-        }
-        assert_eq!(script.gradients.len(), 2);
-    });
-    assert_eq!(fixture.acks().len(), 2);
 }
 
 #[test]

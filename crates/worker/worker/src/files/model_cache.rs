@@ -6,13 +6,13 @@
 
 use std::collections::BTreeMap;
 use std::fs::Permissions;
-use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raftgrid_aggregation::slices::SliceClient;
-use raftgrid_aggregation::{Layout, Source, SourceError, model_layout};
+use raftgrid_aggregation::{Source, SourceError};
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::v1::ModelPart;
 use slog::{Logger, warn};
@@ -65,25 +65,21 @@ impl CachedModel {
         blake3.is_empty() || self.blake3 == blake3
     }
 
-    pub fn total_bytes(&self) -> u64 {
-        self.tensors.total_bytes
-    }
-
-    /// Returns the names, types and shapes of the tensors, or `None` if the file is no model.
-    pub fn layout(&self) -> Option<Layout> {
-        model_layout(&self.tensors).ok()
-    }
-
     /// Returns the location at which other processes can open the file, or `None` if the model has
     /// to be streamed.
     pub fn location(&self) -> Option<String> {
         sealed::location_of(&self.tensors.file).ok().filter(|_| self.is_shared)
     }
+}
 
-    /// Fills `buffer` with the bytes at `offset`. This works even after the cache has dropped the
-    /// model.
-    pub fn read_at(&self, offset: u64, buffer: &mut [u8]) -> std::io::Result<()> {
-        self.tensors.file.read_exact_at(buffer, offset)
+/// It stays readable after the cache has dropped it.
+impl Source for CachedModel {
+    fn total_bytes(&self) -> u64 {
+        self.tensors.total_bytes
+    }
+
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<(), SourceError> {
+        self.tensors.read_at(offset, buffer)
     }
 }
 

@@ -201,14 +201,13 @@ impl ModelFiles {
         let mut next_model = create(model_bytes)?;
         let mut next_state = state.clone().map_or_else(|| create(state_bytes), Ok)?;
         plan.begin(&mut Outputs { model: &mut next_model, state: &mut next_state })?;
-        let apply_slice = |index: &usize| -> Result<SliceHash, TrainError> {
-            let HashedSlice { slice, hash } = slices(&plan, *index)?;
+        let apply_slice = |index| -> Result<SliceHash, TrainError> {
+            let HashedSlice { slice, hash } = slices(&plan, index)?;
             let outputs =
                 &mut Outputs { model: &mut next_model.clone(), state: &mut next_state.clone() };
-            plan.apply(*index, inputs(), &[(optimizer, &slice)], outputs).map(|()| hash)
+            plan.apply(index, inputs(), &[(optimizer, &slice)], outputs).map(|()| hash)
         };
-        let indices = Vec::from_iter(0..plan.slicing().count());
-        let hashes = try_map(&indices, threads_for(model_bytes), apply_slice)?;
+        let hashes = try_map(0..plan.slicing().count(), threads_for(model_bytes), apply_slice)?;
         Ok(Applied { model: next_model, state: next_state, update_digest: update_digest(&hashes) })
     }
 }

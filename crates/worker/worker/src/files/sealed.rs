@@ -1,12 +1,12 @@
-//! Sealed files in memory (`memfd_create(2)`), through which workerd and its processes exchange
-//! models and gradients without a stream.
+//! The files that workerd and its processes share instead of a stream.
 //!
-//! A sealed file can't change any more. The reader sees the bytes that were sealed, whatever the
-//! other process does, so verified content needs no second verification.
+//! A process gets a model as a sealed file in memory (`memfd_create(2)`). That can't change any
+//! more, so verified content needs no second verification. The worker gets states and the values of
+//! gradients in temporary files of the process.
 //!
-//! A location, `PID FD INODE`, names a sealed file on this machine. `open` opens it through /proc,
-//! and only if the file is sealed and has that inode. The descriptor may have been reused for
-//! another file, and process ids differ between namespaces.
+//! A location, `PID FD INODE`, names a file on this machine. The other side opens it through /proc,
+//! and only if it has that inode. The descriptor may have been reused for another file, and process
+//! ids differ between namespaces.
 
 use std::fs::File;
 use std::io;
@@ -14,7 +14,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, fcntl_get_seals, memfd_create};
+use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 
 use super::pinned::Pinned;
 
@@ -33,31 +33,16 @@ pub fn seal(file: &File) -> io::Result<()> {
     Ok(fcntl_add_seals(file, ALL)?)
 }
 
-/// Returns whether `file` is a file in memory with all seals.
-pub fn is_sealed(file: &File) -> bool {
-    fcntl_get_seals(file).is_ok_and(|seals| seals.contains(ALL))
-}
-
 /// Returns the location by which other processes of this machine can open the file while it is open
 /// here.
 pub fn location_of(file: &File) -> io::Result<String> {
     Ok(format!("{} {} {}", std::process::id(), file.as_raw_fd(), file.metadata()?.ino()))
 }
 
-/// Opens a sealed file of another process. Fails if there is none at `location` or if the file can
-/// still change.
-pub fn open(location: &str) -> io::Result<File> {
-    let file = open_any(location)?;
-    if !is_sealed(&file) {
-        return Err(not_found(location, "it is not sealed"));
-    }
-    Ok(file)
-}
-
 /// Opens a temporary file of a task, which may still change it. Fails unless it has no name, and
 /// `is_caller` holds for the token in the environment of its process.
 pub fn open_temporary(location: &str, is_caller: impl Fn(&str) -> bool) -> io::Result<File> {
-    let file = open_any(location)?;
+    let file = open(location)?;
     let pid = location.split(' ').next().unwrap_or_default();
     let environment = std::fs::read(format!("/proc/{pid}/environ"))?;
     let environment = String::from_utf8_lossy(&environment);
@@ -68,7 +53,8 @@ pub fn open_temporary(location: &str, is_caller: impl Fn(&str) -> bool) -> io::R
     Ok(file)
 }
 
-fn open_any(location: &str) -> io::Result<File> {
+/// Opens the regular file at a location. It may belong to any process.
+pub fn open(location: &str) -> io::Result<File> {
     let numbers: Option<Vec<u64>> = location.split(' ').map(|word| word.parse().ok()).collect();
     let Some([pid, descriptor, inode]) = numbers.as_deref() else {
         return Err(not_found(location, "expected PID FD INODE"));
@@ -96,7 +82,6 @@ mod tests {
         let mut file = create().expect("this kernel has memfd");
         file.write_all(b"model").expect("it is not sealed yet");
         let location = location_of(&file).expect("it is open");
-        assert!(open(&location).is_err(), "it is not sealed yet");
         seal(&file).expect("it allows sealing");
         assert!(file.write_all(b"more").is_err() && file.set_len(1).is_err());
         let mut found = String::new();
@@ -125,9 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn only_sealed_files_can_be_opened() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let plain = File::create(folder.path().join("plain")).expect("writable");
+    fn a_location_names_one_open_file() {
         let sealed = create().expect("this kernel has memfd");
         seal(&sealed).expect("it allows sealing");
         let location = location_of(&sealed).expect("open");
@@ -135,7 +118,6 @@ mod tests {
         let inode = sealed.metadata().expect("open").ino();
         assert!(open(&location).is_ok());
         for wrong in [
-            location_of(&plain).expect("open"),
             format!("{own} {} {}", sealed.as_raw_fd(), inode + 1),
             format!("{own} 9999 {inode}"),
             format!("../../etc 0 {inode}"),

@@ -135,7 +135,7 @@ impl<'a> Stage<'a> {
         if venv.is_some() {
             environment::activate(&mut variables, Path::new(&code.python));
         }
-        let context = Arc::new(context(shared, lease, task, job.as_ref(), &plan, self.user));
+        let context = Arc::new(context(shared, lease, task, job.as_ref(), &plan));
         let token = crate::random::random_token();
         self.add_variables(&mut variables, &plan, job.as_ref());
         add_raftgrid_variables(&mut variables, shared, &context, &token, digest.clone(), folder);
@@ -465,7 +465,6 @@ fn context(
     task: &Task,
     job: Option<&Job>,
     plan: &Workload,
-    user: Option<&TaskUser>,
 ) -> TaskContext {
     let train = job.map(|job| job.get_spec().get_train());
     let (config, init) =
@@ -477,7 +476,6 @@ fn context(
     let facts = TaskFacts {
         node_id: shared.config.node_id.clone(),
         group: group_of(task.get_principal()).to_owned(),
-        uid: user.map(|user| user.uid),
         job_id: task.get_job_id().to_owned(),
         job_created_at_ms: job.map_or(0, Job::get_created_at_ms),
         task_id: lease.task_id.clone(),
