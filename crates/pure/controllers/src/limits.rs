@@ -176,3 +176,5 @@ pub const STOP_EXTRA_MS: u64 = 2_000;
 pub const STOP_GRACE_MS_MAX: u64 = 60 * 60 * 1_000;
 /// A job that is blocked waits for so many lease TTLs before it takes slots from a later one.
 pub const DEADLOCK_WAIT_LEASES: u64 = 3;
+/// How far the estimate of cluster time may be ahead of a row that has just arrived.
+pub const CLOCK_AHEAD_MS_MAX: u64 = 500;
