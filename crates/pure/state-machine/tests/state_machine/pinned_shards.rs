@@ -95,6 +95,20 @@ fn the_job_completes_with_its_last_script_and_has_the_main_result() {
 }
 
 #[test]
+fn a_completed_job_has_the_digest_of_a_model_that_no_replica_has_confirmed() {
+    let (mut training, _) = Training::submit(|_| {});
+    training.world.leaves_models_derived = true;
+    training.send_all(0);
+    let commit = training.world.next_model(JOB, 0);
+    training.world.ok(Kind::commit_model(commit.clone()));
+    training.world.ok(store(commit.optimizer_state_artifact, &format!("{JOB} s1")));
+    training.world.ok(store(commit.model_artifact, &model_text(JOB, 1)));
+    (0..2).for_each(|shard| training.end(shard, TaskStatus::COMPLETED));
+    assert_eq!(training.phase(), JobPhase::JOB_COMPLETED);
+    assert_eq!(training.world.job(JOB).model_digest, sha(&model_text(JOB, 1)));
+}
+
+#[test]
 fn a_limit_that_cuts_the_loop_short_pauses_the_job() {
     let mut training = Training::after_one_round(1);
     training.send_all(1);

@@ -121,7 +121,12 @@ fn complete_or_fail(machine: &mut Machine<'_>, row: JobRow, outputs: Outputs) ->
 fn complete(machine: &mut Machine<'_>, mut row: JobRow, outputs: Outputs) -> Result<(), Fault> {
     outputs.fix(machine, row.mut_job())?;
     let model = parse_number(&row.get_job().model_artifact).unwrap_or(0);
-    if read::artifact(&machine.rows, model)?.is_none_or(|model| has_files(&model)) {
+    let Some(model) = read::artifact(&machine.rows, model)? else {
+        return mark_completed(machine, row);
+    };
+    if has_files(&model) {
+        // The replica that has stored them may have failed before its ConfirmModel.
+        row.mut_job().model_digest = model.digest;
         return mark_completed(machine, row);
     }
     row.mut_job().phase = JobPhase::JOB_STORING;
