@@ -2,7 +2,7 @@
 
 use raftgrid_proto::trainers::{MAIN_SHARD, Role, role};
 use raftgrid_proto::v1::{Command_oneof_kind, SealRound, TaskRow};
-use raftgrid_state_machine::RoundPolicy;
+use raftgrid_state_machine::{RoundPolicy, is_opening};
 
 use crate::limits::HANG_FACTOR;
 use crate::liveness::Liveness;
@@ -15,7 +15,7 @@ use crate::view::{JobView, RoundView};
 /// middle of a round, all others would wait for it.
 pub(crate) fn admit(job: &JobView, head: &RoundView, trainers: &mut Vec<Trainer<'_>>) {
     let policy = RoundPolicy::from_job(&job.row);
-    if !policy.is_elastic || is_opening(job, head) || head.assignments.is_empty() {
+    if !policy.is_elastic || is_opening(&job.row, head.row.round) || head.assignments.is_empty() {
         return;
     }
     let members = trainers.iter().filter(|trainer| trainer.row.has_step).count() as u32;
@@ -72,18 +72,12 @@ pub(crate) fn seal(job: &JobView, head: &RoundView) -> Command_oneof_kind {
     })
 }
 
-/// Whether trainers start in this round without any fault: it is the job's first one, the one with
-/// its verification, or one of the two after a resume. The first of these may be sealed already.
-fn is_opening(job: &JobView, head: &RoundView) -> bool {
-    head.row.round <= job.row.get_job().first_round.max(job.row.resumed_round) + 1
-}
-
 fn awaits_start(job: &JobView, head: &RoundView, row: &TaskRow) -> bool {
     if !job.train().elastic {
         return row.user_failures == 0 && row.infrastructure_failures == 0;
     }
     let has_shard = matches!(role(job.row.get_job(), &row.get_task().task_id), Role::Trainer(_));
-    has_shard && is_opening(job, head)
+    has_shard && is_opening(&job.row, head.row.round)
 }
 
 fn took_part(round: &RoundView, trainer: &Trainer<'_>) -> bool {

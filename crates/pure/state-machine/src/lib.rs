@@ -87,5 +87,5 @@ pub use next_version::NEWEST_KEY_BYTES_MAX;
 pub use position::Position;
 pub use proposal::{batch, command, command_for, encode_batch};
 pub use quota::{OverQuota, within_quota};
-pub use round_policy::{Nondeterministic, RoundPolicy};
+pub use round_policy::{Nondeterministic, RoundPolicy, is_opening};
 pub use rows::{Change, MemRows, Rows, RowsError, TABLES, Table, Visit};

@@ -29,6 +29,12 @@ pub struct RoundPolicy {
     pub is_elastic: bool,
 }
 
+/// Returns whether trainers start in this round without any fault. It is the job's first one, the
+/// one with its verification, or one of the two after a resume: the first may be sealed already.
+pub fn is_opening(job_row: &JobRow, round: u64) -> bool {
+    round <= job_row.get_job().first_round.max(job_row.resumed_round) + 1
+}
+
 /// Why the contributions of a round can depend on which trainer is faster.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]

@@ -109,6 +109,28 @@ fn a_completed_job_has_the_digest_of_a_model_that_no_replica_has_confirmed() {
 }
 
 #[test]
+fn only_after_the_first_two_rounds_a_late_trainer_makes_the_others_wait() {
+    let (mut training, _) = Training::submit(|train| train.verify = 0.0);
+    for (shard, epoch) in (0..).zip(training.epochs) {
+        let task_id = trainer(JOB, shard);
+        training.world.run(Kind::trainer_ready(TrainerReady {
+            task_id,
+            epoch,
+            ..Default::default()
+        }));
+    }
+    let waiting_ms = [0, 1, 2].map(|round| {
+        training.send(round, 0, 1.0);
+        training.world.now_ms += 1_000;
+        training.send(round, 1, 1.0);
+        let model = training.world.next_model(JOB, round);
+        training.world.ok(Kind::commit_model(model));
+        training.world.job(JOB).get_goodput().waiting_ms
+    });
+    assert_eq!(waiting_ms.map(|ms| ms > 0), [false, false, true]);
+}
+
+#[test]
 fn a_limit_that_cuts_the_loop_short_pauses_the_job() {
     let mut training = Training::after_one_round(1);
     training.send_all(1);

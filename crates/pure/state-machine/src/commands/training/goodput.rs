@@ -9,6 +9,7 @@ use raftgrid_proto::v1::{AttemptEnd, AttemptRecord, ContributionRow, Goodput, Jo
 
 use super::advice;
 use crate::read;
+use crate::round_policy::is_opening;
 use crate::rows::{Rows, RowsError};
 
 /// The steps of one attempt that count in a round.
@@ -46,12 +47,18 @@ pub(super) fn record(
         }
     }
     let mut has_lost_a_node = false;
+    let waited_ms = goodput.waiting_ms;
     for trainer in read::tasks_of_job(rows, job_row.sequence)? {
         for attempt in trainer.get_attempts() {
             has_lost_a_node |= attempt.end == AttemptEnd::ATTEMPT_LOST;
             let work = by_attempt.get(&(trainer.get_task().get_task_id(), attempt.attempt));
             add_attempt(&mut goodput, attempt, work.copied().unwrap_or_default(), from_ms, round);
         }
+    }
+    if job.pins_shards && is_opening(job_row, round.round) {
+        // The trainers wait for each other's start, which no setting for waiting would shorten.
+        let starts_ms = std::mem::replace(&mut goodput.waiting_ms, waited_ms) - waited_ms;
+        goodput.starting_ms = goodput.starting_ms.saturating_add(starts_ms);
     }
     goodput.advice = advice::for_job(job, &goodput, has_lost_a_node).into();
     job_row.goodput_until_ms = round.committed_at_ms;
