@@ -221,7 +221,7 @@ pub trait Leader: Send + Sync {
 #[derive(Clone, Debug)]
 pub enum Purpose {
     /// A gradient. `finish` enters it into the ledger.
-    Gradient(GradientMeta),
+    Gradient(Box<GradientMeta>),
     /// Model 0 of a job. `finish` commits it, or compares it with the committed one.
     InitModel(InitModelMeta),
     /// An artifact. `finish` commits it.

@@ -348,7 +348,7 @@ impl DataPlane for Handle {
         let (what, gradient) = match purpose {
             Purpose::Gradient(meta) => {
                 let what = format!("{}/{}/{}", meta.job_id, meta.round, meta.shard);
-                self.0.state().gradients.push(meta);
+                self.0.state().gradients.push(*meta);
                 (what, true)
             }
             Purpose::InitModel(meta) => (meta.job_id, true),

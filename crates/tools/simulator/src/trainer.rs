@@ -278,7 +278,7 @@ impl Trainer {
             holder: self.holder.as_ref().filter(|_| push.is_offer).map(|(_, port)| port.clone()),
         };
         let bytes = if push.is_offer { Vec::new() } else { push.bytes.clone() };
-        Request::Upload(Box::new((Purpose::Gradient(meta), bytes)))
+        Request::Upload(Box::new((Purpose::Gradient(Box::new(meta)), bytes)))
     }
 
     fn compute(&mut self, step: &ShardStep, checks: &mut Checks) {

@@ -180,6 +180,8 @@ class GradientInfo(NamedTuple):
     batches: Optional[BatchSpan] = None
     needs_main: bool = False
     """In an elastic job: the round must wait for the main shard."""
+    delay: int = 0
+    """Of the loop, in updates."""
 
 
 class Backend(Protocol):

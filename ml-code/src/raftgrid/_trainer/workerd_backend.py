@@ -431,6 +431,7 @@ class WorkerdBackend:
             sync_message=gradient.sync_message,
             skipped=gradient.is_skipped,
             needs_main=gradient.needs_main,
+            delay=gradient.delay,
         )
         if gradient.batches is not None:
             first["batches"] = types_pb2.BatchSpan(**gradient.batches._asdict())

@@ -43,6 +43,7 @@ class Report(NamedTuple):
 
     metrics_json: str = "{}"
     batches: Optional[BatchSpan] = None
+    delay: int = 0
 
 
 @dataclass
@@ -200,7 +201,7 @@ class Rounds:
             if not _messages.must_wait(own.kind, messages):
                 break
             own = own._replace(updates=0)
-            report = Report()
+            report = Report(delay=report.delay)
         if messages is None:
             self._hand_over()
         if has_changed or messages is None:
@@ -334,6 +335,7 @@ class Rounds:
             repeated_s=self.stopwatch.take_repeated_s(),
             batches=report.batches,
             needs_main=needs_main,
+            delay=report.delay,
         )
 
     def _start_push(

@@ -286,7 +286,7 @@ class Shard:
             if own.updates:  # the rest of a batch that has called `sync`
                 self._rounds.load_model()
             return [own]
-        report = Report(self._take_metrics(), span)
+        report = Report(self._take_metrics(), span, self._averaging.delay)
         sent = own._replace(data=self._fingerprint or ())
         with self._refusals():
             if own.kind is Kind.STEPS and self._has_delay:

@@ -116,6 +116,7 @@ impl UploadChunk for GradientChunk {
             is_final_state: self.is_final_state,
             batches: self.batches.take().into(),
             needs_main: self.needs_main,
+            delay: self.delay,
             sync_message: self.take_sync_message(),
             sketch: self.take_sketch(),
             skipped: self.skipped,
@@ -135,7 +136,7 @@ impl UploadChunk for GradientChunk {
             holder: self.holder.take(),
         };
         Ok(UploadHead {
-            purpose: Purpose::Gradient(meta),
+            purpose: Purpose::Gradient(Box::new(meta)),
             total_bytes: (self.get_total_bytes() > 0).then_some(self.get_total_bytes()),
             digest: self.take_digest(),
             checked,

@@ -245,7 +245,7 @@ impl PendingUpload {
         match self.purpose {
             Purpose::Artifact(meta) => done(uploads.finish_artifact(&caller, meta, file)),
             Purpose::Value => done(uploads.finish_value(caller, file)),
-            Purpose::Gradient(meta) => Gradient::new(uploads, caller, meta, file, done).finish(),
+            Purpose::Gradient(meta) => Gradient::new(uploads, caller, *meta, file, done).finish(),
             Purpose::InitModel(meta) => {
                 InitialModel::new(uploads, caller, meta, file, done).finish()
             }

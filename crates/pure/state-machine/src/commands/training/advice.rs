@@ -7,8 +7,17 @@ const IDLE_SHARE_MAX: f64 = 0.05;
 /// In the first rounds, trainers mostly wait for each other's start.
 const ROUNDS_MIN: u64 = 2;
 
+/// What the advice depends on, beside the job and its times.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Circumstances {
+    pub has_lost_a_node: bool,
+    /// Of the job's loop, in updates.
+    pub delay: u32,
+}
+
 /// Returns nothing if the trainers are rarely idle, or if no setting helps.
-pub(super) fn for_job(job: &Job, goodput: &Goodput, has_lost_a_node: bool) -> Vec<Advice> {
+pub(super) fn for_job(job: &Job, goodput: &Goodput, circumstances: Circumstances) -> Vec<Advice> {
+    let Circumstances { has_lost_a_node, delay } = circumstances;
     let waiting_share = (goodput.share(goodput.waiting_ms) - spare_share(job)).max(0.0);
     let syncing_share = goodput.share(goodput.syncing_ms);
     let is_rarely_idle = waiting_share + syncing_share <= IDLE_SHARE_MAX;
@@ -16,7 +25,7 @@ pub(super) fn for_job(job: &Job, goodput: &Goodput, has_lost_a_node: bool) -> Ve
         return Vec::new();
     }
     let mut causes = [
-        (syncing_share, vec![against_syncing(job, goodput)]),
+        (syncing_share, vec![against_syncing(job, goodput, delay)]),
         (waiting_share, against_waiting(job, has_lost_a_node)),
     ];
     causes.sort_by(|one, other| other.0.total_cmp(&one.0));
@@ -32,18 +41,16 @@ fn spare_share(job: &Job) -> f64 {
     f64::from(idle_tasks) / f64::from(train.tasks().max(1))
 }
 
-fn against_syncing(job: &Job, goodput: &Goodput) -> Advice {
+fn against_syncing(job: &Job, goodput: &Goodput, delay: u32) -> Advice {
     let syncs_per_step = goodput.syncing_ms as f64 / goodput.computing_ms.max(1) as f64;
-    // A delay must end within the next step.
-    let fits_into_a_step = syncs_per_step < 0.5 && goodput.updates >= 2 * goodput.steps;
-    if fits_into_a_step {
-        let updates_per_step = goodput.updates as f64 / goodput.steps as f64;
-        let updates = (syncs_per_step * updates_per_step).ceil();
-        let text = format!(
-            "to compute during the syncs between batches, raise `delay` by {updates}; `every` must \
-             stay above it"
+    let updates_per_step = goodput.updates as f64 / goodput.steps.max(1) as f64;
+    let enough = f64::from(delay) + (syncs_per_step * updates_per_step).ceil().max(1.0);
+    // A long delay costs quality, and none hides the sync before an evaluation.
+    if enough <= updates_per_step / 2.0 {
+        return advice(
+            "delay",
+            format!("to compute during the syncs between batches, pass delay={enough}"),
         );
-        return advice("delay", text);
     }
     let factor = (syncs_per_step / IDLE_SHARE_MAX).ceil().max(2.0);
     let (setting, longer_steps) = if job.pins_shards {
@@ -121,19 +128,25 @@ mod tests {
     }
 
     fn settings(job: &Job, waiting_ms: u64, has_lost_a_node: bool) -> Vec<String> {
-        let all = for_job(job, &goodput(job, 0, waiting_ms), has_lost_a_node);
+        let all =
+            for_job(job, &goodput(job, 0, waiting_ms), Circumstances { has_lost_a_node, delay: 0 });
         all.into_iter().map(|it| it.setting).collect()
     }
 
     #[test]
     fn advice_begins_above_five_percent_and_covers_the_measured_sync() {
         let pinned = job(true, |_| ());
-        let advice_for = |syncing_ms| for_job(&pinned, &goodput(&pinned, syncing_ms, 10), false);
-        assert_eq!(advice_for(40), []);
-        assert!(advice_for(190)[0].text.contains("`delay` by 10;"));
-        assert!(advice_for(990)[0].text.ends_with("`every` by 20"));
+        let advice_for = |syncing_ms, delay| {
+            let circumstances = Circumstances { delay, ..Circumstances::default() };
+            for_job(&pinned, &goodput(&pinned, syncing_ms, 10), circumstances)
+        };
+        assert_eq!(advice_for(40, 0), []);
+        assert!(advice_for(190, 0)[0].text.ends_with("delay=10"));
+        assert!(advice_for(190, 10)[0].text.ends_with("delay=20"));
+        assert!(advice_for(190, 20)[0].text.ends_with("`every` by 4"));
+        assert!(advice_for(990, 0)[0].text.ends_with("`every` by 20"));
         let uneven = job(false, |train| train.trainers = 3);
-        let all = for_job(&uneven, &goodput(&uneven, 100, 500), false);
+        let all = for_job(&uneven, &goodput(&uneven, 100, 500), Circumstances::default());
         assert_eq!(Vec::from_iter(all.into_iter().map(|it| it.setting)), ["trainers", "bits"]);
     }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use raftgrid_proto::v1::{AttemptEnd, AttemptRecord, ContributionRow, Goodput, JobRow, RoundRow};
 
-use super::advice;
+use super::advice::{self, Circumstances};
 use crate::read;
 use crate::round_policy::is_opening;
 use crate::rows::{Rows, RowsError};
@@ -60,7 +60,9 @@ pub(super) fn record(
         let starts_ms = std::mem::replace(&mut goodput.waiting_ms, waited_ms) - waited_ms;
         goodput.starting_ms = goodput.starting_ms.saturating_add(starts_ms);
     }
-    goodput.advice = advice::for_job(job, &goodput, has_lost_a_node).into();
+    let delay = contributions.iter().map(|row| row.get_description().delay).max().unwrap_or(0);
+    goodput.advice =
+        advice::for_job(job, &goodput, Circumstances { has_lost_a_node, delay }).into();
     job_row.goodput_until_ms = round.committed_at_ms;
     job_row.mut_job().set_goodput(goodput);
     Ok(())
