@@ -5,14 +5,15 @@ import os
 
 from raftgrid._trainer.snapshot import location_of
 
-ALL_SEALS = fcntl.F_SEAL_SEAL | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_WRITE
-
 
 class Sealed:
+    """Conda's Python can import this class, but lacks what it needs to make one."""
+
     def __init__(self, data):
         self._descriptor = os.memfd_create("model", os.MFD_ALLOW_SEALING)
         assert os.write(self._descriptor, data) == len(data)
-        fcntl.fcntl(self._descriptor, fcntl.F_ADD_SEALS, ALL_SEALS)
+        seals = fcntl.F_SEAL_SEAL | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_WRITE
+        fcntl.fcntl(self._descriptor, fcntl.F_ADD_SEALS, seals)
         self.location = location_of(self._descriptor)
 
     def __del__(self):
