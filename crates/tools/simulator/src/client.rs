@@ -17,7 +17,7 @@ use crate::operator_commands::Orders;
 use crate::outgoing_calls::{OutgoingCall, Target, request_id};
 use crate::plan::RunSpec;
 use crate::rng::Rng;
-use crate::train_scenario::TrainScenario;
+use crate::train_scenario::{JobKind, TrainScenario};
 use crate::{tasks, uploads, workload};
 
 /// How long a client retries an operation.
@@ -68,6 +68,7 @@ pub struct ClientSettings {
     raise_us: u64,
     train_jobs: u64,
     unruly: u64,
+    pinned: u64,
     uploads: u64,
 }
 
@@ -86,6 +87,7 @@ impl ClientSettings {
             raise_us: plan.raise_ms * 1_000,
             train_jobs: plan.train_jobs,
             unruly: plan.unruly,
+            pinned: plan.pinned,
             uploads: plan.uploads,
         }
     }
@@ -276,11 +278,11 @@ impl Client {
         let now = context.now_us;
         if self.rng.chance(self.settings.train_jobs) {
             let made = self.name();
-            let unruly = self.rng.chance(self.settings.unruly);
+            let kind = self.draw_job_kind();
             let name = TrainScenario::name(
                 self.number,
                 made,
-                unruly,
+                kind,
                 (self.settings.workers, self.settings.slots),
                 &mut self.rng,
             );
@@ -292,6 +294,16 @@ impl Client {
             }
         }
         self.draw_task_or_job(old, context)
+    }
+
+    fn draw_job_kind(&mut self) -> JobKind {
+        if self.rng.chance(self.settings.unruly) {
+            JobKind::Unruly
+        } else if self.settings.pinned > 0 && self.rng.chance(self.settings.pinned) {
+            JobKind::Pinned
+        } else {
+            JobKind::Any
+        }
     }
 
     /// Draws a new task or job, or a command for the `old` task.

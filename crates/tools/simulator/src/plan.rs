@@ -119,6 +119,8 @@ pub struct RunSpec {
     pub train_jobs: u64,
     /// Share of train jobs with unruly trainers. These sometimes send wrong gradients.
     pub unruly: u64,
+    /// Share of the other train jobs that have pinned shards. A third of the rest has them too.
+    pub pinned: u64,
     /// Commands that stop, cancel, resume, rewind or branch train jobs.
     pub interruption: MeanIntervalMs,
     /// In turn, a backup and its restore. Needs fixed members, and no clients of keys or tokens.
@@ -302,6 +304,7 @@ impl RunSpec {
             start_timeout_ms: 0,
             train_jobs: 0,
             unruly: 200,
+            pinned: 0,
             interruption: 0,
             restore: 0,
             kv_clients: 0,

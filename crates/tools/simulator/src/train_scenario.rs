@@ -47,6 +47,17 @@ pub const OUTPUT: &str = "model.bin";
 /// So many rounds fit into the quota of a job that has one.
 const ROUNDS_IN_QUOTA: u64 = 3;
 
+/// The train job that a client asks for.
+#[derive(Clone, Copy, Debug)]
+pub enum JobKind {
+    /// Its trainers sometimes send wrong gradients.
+    Unruly,
+    /// It has pinned shards, if the workers have room for them.
+    Pinned,
+    /// One in three of these is pinned.
+    Any,
+}
+
 #[derive(Clone, Debug)]
 pub struct TrainScenario {
     pub name: String,
@@ -135,16 +146,17 @@ impl TrainScenario {
     pub fn name(
         client: usize,
         made: u64,
-        is_unruly: bool,
+        kind: JobKind,
         (workers, slots): (u64, u32),
         rng: &mut Rng,
     ) -> String {
         let number = rng.next() >> 16;
         let has_room = workers > 1 && slots >= PINNED_SLOTS_OF_WORKER;
-        let kind = match (is_unruly, has_room && number.is_multiple_of(3)) {
-            (true, _) => UNRULY,
-            (false, true) => PINNED,
-            (false, false) => "",
+        let kind = match kind {
+            JobKind::Unruly => UNRULY,
+            JobKind::Pinned if has_room => PINNED,
+            JobKind::Any if has_room && number.is_multiple_of(3) => PINNED,
+            JobKind::Pinned | JobKind::Any => "",
         };
         let step = if number.is_multiple_of(5) { STEP } else { "" };
         let sites = if number.is_multiple_of(4) && workers > 1 { AT_SITES } else { "" };
@@ -494,7 +506,8 @@ mod tests {
         let mut algorithms = BTreeSet::new();
         let mut models = BTreeSet::new();
         for made in 0..300 {
-            let name = TrainScenario::name(1, made, rng.chance(300), (2, 4), &mut rng);
+            let kind = if rng.chance(300) { JobKind::Unruly } else { JobKind::Any };
+            let name = TrainScenario::name(1, made, kind, (2, 4), &mut rng);
             let scenario = TrainScenario::new(&name).expect("a train job's name");
             let combine =
                 scenario.combine_of_spec.clone().or(scenario.combine.clone()).unwrap_or_default();
@@ -521,8 +534,8 @@ mod tests {
     #[test]
     fn wrong_gradients_always_differ_from_the_correct_one() {
         let mut rng = Rng::new(3);
-        let scenario = TrainScenario::new(&TrainScenario::name(0, 1, true, (2, 4), &mut rng))
-            .expect("a train job's name");
+        let name = TrainScenario::name(0, 1, JobKind::Unruly, (2, 4), &mut rng);
+        let scenario = TrainScenario::new(&name).expect("a train job's name");
         let model = scenario.first_model();
         let all = [Payload::Correct, Payload::Different, Payload::NotFinite]
             .map(|payload| scenario.gradient(&model, (1, 0), 7, Attempt::default(), payload));

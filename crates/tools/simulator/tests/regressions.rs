@@ -255,11 +255,55 @@ const CASES: &[TestCase] = &[
         mutant: "pinned_shards_hold_slots",
         nodes: 1,
         add_faults: |plan, rng| {
-            plan.focus_on(Focus::Training, rng);
+            only_train_jobs(plan, rng);
+            plan.pinned = 1_000;
             plan.workers = 2;
-            plan.unruly = 0;
-            plan.train_jobs = 1_000;
-            plan.faults_ms = 6_000;
+            plan.think_us = 200_000;
+            plan.faults_ms = 3_000;
+        },
+    },
+    TestCase {
+        holds: "a process ends when its task gets another shard",
+        mutant: "moved_shard_keeps_process",
+        nodes: 1,
+        add_faults: |plan, rng| {
+            only_train_jobs(plan, rng);
+            plan.pinned = 1_000;
+            // The main shard must lose its machine during a step, and find no free slot.
+            plan.workers = 2;
+            plan.process_ms = 4_000;
+            plan.worker_death = 2_000;
+            plan.worker_pause = 2_000;
+            plan.think_us = 3_000_000;
+            plan.faults_ms = 20_000;
+        },
+    },
+    TestCase {
+        holds: "an evaluation of an elastic job waits for the main shard",
+        mutant: "round_closes_without_main",
+        nodes: 1,
+        add_faults: |plan, rng| {
+            only_train_jobs(plan, rng);
+            plan.pinned = 1_000;
+            plan.worker_death = 1_500;
+            plan.think_us = 3_000_000;
+            plan.faults_ms = 8_000;
+        },
+    },
+    TestCase {
+        holds: "a replica checks a model that only one node has computed",
+        mutant: "one_witness_is_enough",
+        nodes: 1,
+        add_faults: |plan, rng| {
+            only_train_jobs(plan, rng);
+            // A worker that stays computes its models itself.
+            plan.workers = 2;
+            plan.worker_death = 0;
+            plan.worker_pause = 0;
+            plan.worker_leave = 0;
+            plan.process_ms = 40;
+            plan.think_us = 600_000;
+            plan.faults_ms = 10_000;
         },
     },
 ];
@@ -274,6 +318,18 @@ fn keys(plan: &mut RunSpec, _: &mut Rng) {
 
 fn training(plan: &mut RunSpec, rng: &mut Rng) {
     plan.focus_on(Focus::Training, rng);
+}
+
+/// Makes clients submit only train jobs, whose trainers are honest. Only workers fail.
+fn only_train_jobs(plan: &mut RunSpec, rng: &mut Rng) {
+    training(plan, rng);
+    plan.train_jobs = 1_000;
+    plan.unruly = 0;
+    plan.crash = 0;
+    plan.crash_all = 0;
+    plan.partition = 0;
+    plan.transfer = 0;
+    plan.loss = 0;
 }
 
 /// Makes followers fall behind a very short log and apply nothing for seconds.
