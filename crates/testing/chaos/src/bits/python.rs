@@ -23,7 +23,7 @@ pub enum PythonPoint {
     Loaded,
     /// It has computed the gradient but sent nothing.
     BeforePush,
-    /// It has sent a part of the gradient.
+    /// It has begun to send the gradient, and has no answer.
     Uploading,
     /// It has received the Ack.
     Pushed,

@@ -61,10 +61,20 @@ def install() -> None:
             # A part of the gradient is being sent, but not the end of the stream.
             reach("python.uploading", pause_s=0.02)
 
+    def until_the_answer(call):
+        def send(chunk, **named):
+            answer = call.future(chunk, **named)
+            # The worker may be reading the shared memory of this process.
+            reach("python.uploading", pause_s=0.001)
+            return answer.result()
+
+        return send
+
     def send_slowly(self, *args, **kwargs):
         if not getattr(self, "sends_slowly", False):
             send = self._ml.SendGradients
             self._ml.SendGradients = lambda chunks, **named: send(until_the_end(chunks), **named)
+            self._send_one_chunk = until_the_answer(self._send_one_chunk)
             self.sends_slowly = True
         return send_up(self, *args, **kwargs)
 
