@@ -34,7 +34,6 @@ def install() -> None:
 
     load = Step.load
     push = Assignment.push
-    send_up = WorkerdBackend.push
     keep_state = WorkerdBackend.keep_state
 
     def load_then(self, *args, **kwargs):
@@ -54,6 +53,17 @@ def install() -> None:
         pushed = push(self, *args, **kwargs)
         reach("python.pushed")
         return pushed
+
+    Step.load = load_then
+    Assignment.push = push_between
+    WorkerdBackend.keep_state = keep_state_later
+
+
+def install_for_uploads() -> None:
+    """A gradient reaches the worker as a stream, or in shared memory."""
+    from raftgrid._trainer.workerd_backend import WorkerdBackend
+
+    send_up = WorkerdBackend.push
 
     def until_the_end(chunks):
         for chunk in chunks:
@@ -78,10 +88,7 @@ def install() -> None:
             self.sends_slowly = True
         return send_up(self, *args, **kwargs)
 
-    Step.load = load_then
-    Assignment.push = push_between
     WorkerdBackend.push = send_slowly
-    WorkerdBackend.keep_state = keep_state_later
 
 
 def install_for_loops() -> None:
@@ -113,4 +120,5 @@ def install_for_loops() -> None:
 # A worker also starts Python to check the interpreter. Those processes don't train.
 if "RAFTGRID_TASK_API" in os.environ:
     install()
+    install_for_uploads()
     install_for_loops()
