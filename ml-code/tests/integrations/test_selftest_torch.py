@@ -53,4 +53,8 @@ def test_a_port_is_killed_and_compared_with_its_original(run_selftest, tmp_path)
     for name, ported in (("train.py", True), ("before.py", False)):
         (tmp_path / name).write_text(f"from plain_script import script\nscript({ported})")
     code, out, errors = run_selftest(tmp_path / "train.py", "--original", tmp_path / "before.py")
-    assert code == 0 and [line.split(":")[0] for line in out] == 2 * ["equal bits"], errors
+    assert code == 0, errors
+    with_kills, outputs, with_original = out
+    assert with_kills.startswith("equal bits:")
+    assert "only if you name them: --outputs " in outputs
+    assert with_original.startswith("equal bits:")
