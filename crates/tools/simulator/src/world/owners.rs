@@ -94,10 +94,8 @@ impl World {
                 || (job.phase == JobPhase::JOB_COMPLETED && is_short)
         });
         self.checks.training.interrupted.extend(jobs.iter().map(|(job, _)| job.job_id.clone()));
-        self.propose(
-            leader,
-            jobs.iter().map(|(job, it)| resume(job.job_id.clone(), it.rounds, 0)).collect(),
-        );
+        let commands = jobs.iter().map(|(job, scenario)| resume_to_the_end(job, scenario));
+        self.propose(leader, commands.collect());
         jobs.pop().map(|(job, _)| job.job_id)
     }
 
@@ -113,6 +111,13 @@ fn trainings(rows: &dyn Rows) -> Result<Vec<(Job, TrainScenario)>, RowsError> {
     let with_scenario =
         |mut row: JobRow| TrainScenario::new(&row.get_job().job_id).map(|it| (row.take_job(), it));
     Ok(train_jobs(rows)?.into_iter().filter_map(with_scenario).collect())
+}
+
+/// The cluster can't know whether a cancelled loop had made its last round. At the limit, it tells
+/// the owner to resume the job with more rounds.
+fn resume_to_the_end(job: &Job, scenario: &TrainScenario) -> Kind {
+    let needs_higher_limit = scenario.pins_shards && job.rounds_committed == scenario.rounds;
+    resume(job.job_id.clone(), scenario.rounds + u64::from(needs_higher_limit), 0)
 }
 
 fn resume(job_id: String, rounds: u64, from_round: u64) -> Kind {
