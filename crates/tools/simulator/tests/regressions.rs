@@ -320,7 +320,7 @@ fn training(plan: &mut RunSpec, rng: &mut Rng) {
     plan.focus_on(Focus::Training, rng);
 }
 
-/// Makes clients submit only train jobs, whose trainers are honest. Only workers fail.
+/// Clients submit only train jobs, and no trainer is unruly. Only workers fail.
 fn only_train_jobs(plan: &mut RunSpec, rng: &mut Rng) {
     training(plan, rng);
     plan.train_jobs = 1_000;
