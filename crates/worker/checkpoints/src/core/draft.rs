@@ -120,7 +120,7 @@ impl Basis<'_> {
         draft.replaces_weights = all.iter().any(Judged::replaces_weights);
         draft.obstacle = self.obstacle(&all, &checkpoints);
         draft.is_due = match is_final {
-            true => !draft.manifest.entries.is_empty(),
+            true => !draft.is_empty(),
             false => {
                 let has_checkpoint = draft.manifest.newest.is_some();
                 has_checkpoint && self.has_news(&all) && !may_point_ahead(&all, &checkpoints)
@@ -260,6 +260,11 @@ impl Basis<'_> {
 }
 
 impl Draft {
+    /// The manifest alone doesn't tell: a single file has no folder, and enters it after its upload.
+    fn is_empty(&self) -> bool {
+        self.manifest.entries.is_empty() && self.wanted.is_empty()
+    }
+
     /// Adds the folders that lead to its files, if a deletion or an incomplete save has left any
     /// out.
     fn add_folders(&mut self, versions: &BTreeMap<String, Version>) {

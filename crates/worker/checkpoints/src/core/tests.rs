@@ -463,6 +463,17 @@ fn the_end_of_all_programs_stores_everything() {
 }
 
 #[test]
+fn a_single_file_is_stored_if_it_is_first_seen_after_the_end_of_all_programs() {
+    let mut gang = Gang::new();
+    gang.write(0, "", "");
+    gang.report(0).program = Program::Succeeded;
+    gang.report(1).program = Program::Succeeded;
+    gang.settle();
+    assert_eq!(Vec::from_iter(gang.stored.entries.keys()), [""]);
+    assert_eq!((gang.end(), gang.said), (Some(End::Complete), vec![]));
+}
+
+#[test]
 fn a_lost_member_ends_a_snapshot_only_if_it_has_not_done_its_part() {
     for has_answered in [false, true] {
         let mut gang = Gang::new();
