@@ -77,6 +77,11 @@ pub const MODEL_BYTES_MAX: u64 = 8 + TENSOR_HEADER_BYTES_MAX + TENSOR_BYTES_MAX;
 pub const SCALE_BLOCK_ELEMENTS: usize = 256;
 /// A trainer replays at most this many rounds to restore the state of a shard.
 pub const REPLAYED_ROUNDS_MAX: u32 = 16;
+/// A gradient waits for the upload of a shard's state of up to this size, in bytes.
+pub const SMALL_STATE_BYTES_MAX: u64 = 1 << 20;
+/// How long each chunk of a larger state waits during a sync, in milliseconds. A replica ends an
+/// upload that is silent for 30 s.
+pub const STATE_CHUNK_PAUSE_MS: u64 = 5_000;
 
 /// Bytes that a pinned shard sends to the others with each gradient.
 pub const SYNC_MESSAGE_BYTES_MAX: usize = 1024;

@@ -84,9 +84,30 @@ fn stall_time(bytes: u64) -> Duration {
     (limits::FRAGMENT_STALL + more).min(limits::FRAGMENT_STALL_MAX)
 }
 
-/// Time from the last chunk of a fragment until its receipt.
-fn receipt_time(bytes: u64) -> Duration {
-    limits::FRAGMENT_TIME_MIN + Duration::from_secs(bytes / limits::FRAGMENT_BYTES_PER_SECOND_MIN)
+/// How long the sender of a fragment waits for its peer.
+struct Patience {
+    channel: ChannelKind,
+    /// For each chunk.
+    stall: Duration,
+    /// From the last chunk until the receipt.
+    receipt: Duration,
+}
+
+impl Patience {
+    fn for_fragment(data: &dyn FragmentSource) -> Self {
+        let bytes = data.total_bytes();
+        let disk_time = Duration::from_secs(bytes / limits::FRAGMENT_BYTES_PER_SECOND_MIN);
+        if data.is_background() {
+            let stall = limits::FRAGMENT_STALL_MAX;
+            return Self { channel: ChannelKind::Patient, stall, receipt: stall + disk_time };
+        }
+        let is_large = bytes >= limits::LARGE_FRAGMENT_BYTES;
+        Self {
+            channel: if is_large { ChannelKind::Patient } else { ChannelKind::Bulk },
+            stall: stall_time(bytes),
+            receipt: limits::FRAGMENT_TIME_MIN + disk_time,
+        }
+    }
 }
 
 impl Peers for PeerClients {
@@ -97,9 +118,8 @@ impl Peers for PeerClients {
         fragment: u64,
         data: &mut dyn FragmentSource,
     ) -> Result<[u8; 32], CallError> {
-        let is_large = data.total_bytes() >= limits::LARGE_FRAGMENT_BYTES;
-        let client =
-            self.connected(node, if is_large { ChannelKind::Patient } else { ChannelKind::Bulk })?;
+        let patience = Patience::for_fragment(data);
+        let client = self.connected(node, patience.channel)?;
         let (mut sender, receiver) = client
             .open_upload(&PEER_PUT_FRAGMENT.method, CallOption::default())
             .map_err(|error| from_grpc(error, false))?;
@@ -109,15 +129,15 @@ impl Peers for PeerClients {
         first.set_fragment(fragment);
         first.set_total_bytes(data.total_bytes());
         first.set_digest(data.digest().map(Vec::from).unwrap_or_default());
-        if let Err(error) =
-            send_fragment(&mut sender, data, first, &|waited| self.stalled(node, waited))
-        {
+        if let Err(error) = send_fragment(&mut sender, data, first, patience.stall, &|| {
+            self.stalled(node, patience.stall)
+        }) {
             sender.cancel();
             return Err(error);
         }
         // If the peer ended the call early, its status says why.
-        let _ = within(stall_time(data.total_bytes()), sender.close());
-        let wait = receipt_time(data.total_bytes());
+        let _ = within(patience.stall, sender.close());
+        let wait = patience.receipt;
         let receipt = within(wait, receiver).ok_or_else(|| self.stalled(node, wait))?;
         let receipt = receipt.map_err(|error| from_grpc(error, false))?;
         let is_for_this = (receipt.node_id, receipt.artifact_id, receipt.fragment)
@@ -278,7 +298,8 @@ fn send_fragment(
     sender: &mut RequestSink<FragmentChunk>,
     data: &mut dyn FragmentSource,
     first: FragmentChunk,
-    stalled: &dyn Fn(Duration) -> CallError,
+    stall: Duration,
+    stalled: &dyn Fn() -> CallError,
 ) -> Result<(), CallError> {
     let total = data.total_bytes();
     let mut chunk = first;
@@ -297,8 +318,8 @@ fn send_fragment(
         chunk.set_data(buffer);
         at += got as u64;
         let message = std::mem::take(&mut chunk);
-        let sent = within(stall_time(total), sender.send((message, WriteFlags::default())));
-        let sent = sent.ok_or_else(|| stalled(stall_time(total)))?;
+        let sent = within(stall, sender.send((message, WriteFlags::default())));
+        let sent = sent.ok_or_else(stalled)?;
         if sent.is_err() || at >= total {
             return Ok(());
         }

@@ -105,6 +105,8 @@ pub(crate) const BUDGET_RETRY_CHECKS: u32 = 2;
 
 /// How long a peer that didn't answer is tried last.
 pub const UNRESPONSIVE_PEER_MS: u64 = 10_000;
+/// How often the fragment of a state asks whether the sum of its job has ended.
+pub const SEALED_ROUND_POLL_MS: u64 = 50;
 /// If a transfer makes no step for this long, the next peer is tried in parallel.
 pub const HEDGE_AFTER_MS: u64 = 300;
 /// Bytes of a transfer for each millisecond that is added to `HEDGE_AFTER_MS`. The receiver fsyncs

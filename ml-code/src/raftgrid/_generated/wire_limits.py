@@ -98,6 +98,13 @@ SCALE_BLOCK_ELEMENTS = 256
 REPLAYED_ROUNDS_MAX = 16
 """A trainer replays at most this many rounds to restore the state of a shard."""
 
+SMALL_STATE_BYTES_MAX = 1 << 20
+"""A gradient waits for the upload of a shard's state of up to this size, in bytes."""
+
+STATE_CHUNK_PAUSE_MS = 5_000
+"""How long each chunk of a larger state waits during a sync, in milliseconds. A replica ends an
+upload that is silent for 30 s."""
+
 SYNC_MESSAGE_BYTES_MAX = 1024
 """Bytes that a pinned shard sends to the others with each gradient."""
 

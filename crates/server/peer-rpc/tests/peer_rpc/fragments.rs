@@ -3,7 +3,7 @@ use futures::executor::block_on;
 use grpcio::{CallOption, Client, RpcStatusCode, WriteFlags};
 use raftgrid_peer_rpc::PeerClients;
 use raftgrid_proto::v1::{FragmentChunk, PeerHello};
-use raftgrid_replica::ports::{CallError, Download, Peers};
+use raftgrid_replica::ports::{CallError, Download, FragmentSource, Peers};
 use raftgrid_rpc::methods::PEER_PUT_FRAGMENT;
 use raftgrid_rpc::sink::OpenStream;
 
@@ -106,6 +106,41 @@ fn a_large_transfer_waits_longer_for_a_stalled_peer() {
         outcome,
         Err(CallError::Unavailable("replica 2 transferred nothing for 10 s".to_owned()))
     );
+}
+
+struct InBackground(Sent);
+
+impl FragmentSource for InBackground {
+    fn total_bytes(&self) -> u64 {
+        self.0.total_bytes()
+    }
+    fn digest(&self) -> Option<[u8; 32]> {
+        self.0.digest()
+    }
+    fn is_background(&self) -> bool {
+        true
+    }
+    fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize, CallError> {
+        self.0.read_at(offset, buffer)
+    }
+}
+
+#[test]
+fn a_transfer_in_the_background_outlasts_a_stall_that_ends_another_one() {
+    let two = plain_peer(2);
+    let clients = PeerClients::new(two.env.clone(), identity("blue", 1), book(2, &two.address));
+    let stall = two.disk.stall_at(1);
+    std::thread::scope(|scope| {
+        let mut state = InBackground(Sent::with_digest(content()));
+        let clients = &clients;
+        let background = scope.spawn(move || clients.put_fragment(2, 5, 0, &mut state));
+        for artifact in [6, 7] {
+            let mut update = Sent::with_digest(content());
+            assert!(clients.put_fragment(2, artifact, 0, &mut update).is_err());
+        }
+        drop(stall);
+        background.join().unwrap().expect("it has waited");
+    });
 }
 
 #[test]

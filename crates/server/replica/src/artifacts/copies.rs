@@ -9,6 +9,7 @@ use raftgrid_proto::v1::{ArtifactRow, Receipt};
 use raftgrid_state_machine::UPDATE_KIND;
 use slog::warn;
 
+use crate::artifacts::priority::Priority;
 use crate::artifacts::store::{
     ArtifactFiles, Artifacts, BeginOutcome, Description, PlacedArtifact, digest_of, hedge_delay,
 };
@@ -43,20 +44,19 @@ impl Artifacts {
             candidates.iter().copied().filter(|node| *node != self.node).collect();
         let files = self.files.clone();
         let peers = self.peers.clone();
+        let priority = Priority::of(self, description, total_bytes);
+        let patience = hedge_delay(total_bytes) + priority.longest_wait();
         let attempt: Attempt = Arc::new(move |node, steps| {
             let copy = LocalFragment { reader: files.open_fragment(artifact_id, number)?, digest };
-            peers
-                .put_fragment(node, artifact_id, number, &mut TrackedFragment { data: copy, steps })
-                .map(drop)
+            let mut tracked = TrackedFragment { data: copy, steps, priority: &priority };
+            peers.put_fragment(node, artifact_id, number, &mut tracked).map(drop)
         });
         let mut last_error = None;
         if description.kind == UPDATE_KIND && raftgrid_base::mutant::on("update_committed_early") {
             holders = placement.to_vec();
         }
         let wanted = copies.saturating_sub(holders.len());
-        for (node, outcome) in
-            self.peers.run_hedged(&others, wanted, hedge_delay(total_bytes), attempt)
-        {
+        for (node, outcome) in self.peers.run_hedged(&others, wanted, patience, attempt) {
             match self.note_outcome(node, artifact_id, outcome) {
                 Ok(()) => holders.push(node),
                 Err(_) if raftgrid_base::mutant::on("receipt_of_silence") => holders.push(node),
@@ -172,10 +172,11 @@ pub(crate) fn copy_receipt(node: u64, digest: [u8; 32]) -> Receipt {
     Receipt { node_id: node, fragment: COPY, digest: digest.to_vec(), ..Default::default() }
 }
 
-/// A fragment that reports each read as progress.
+/// A fragment that waits for its turn before each read, and reports the read as progress.
 pub(crate) struct TrackedFragment<'a, S> {
     pub data: S,
     pub steps: &'a AttemptProgress,
+    pub priority: &'a Priority,
 }
 
 impl<S: FragmentSource> FragmentSource for TrackedFragment<'_, S> {
@@ -187,7 +188,12 @@ impl<S: FragmentSource> FragmentSource for TrackedFragment<'_, S> {
         self.data.digest()
     }
 
+    fn is_background(&self) -> bool {
+        self.priority.is_background()
+    }
+
     fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize, CallError> {
+        self.priority.wait_for_turn();
         self.steps.advance()?;
         self.data.read_at(offset, buffer)
     }

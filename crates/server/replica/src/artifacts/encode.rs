@@ -14,6 +14,7 @@ use raftgrid_fragments::{FragmentReader, FragmentStore};
 use raftgrid_proto::v1::Receipt;
 
 use crate::artifacts::copies::{COPY, TrackedFragment, copy_receipt};
+use crate::artifacts::priority::Priority;
 use crate::artifacts::store::{ArtifactFiles, Artifacts, hedge_delay};
 use crate::ports::{Attempt, AttemptProgress, CallError, FragmentSource, Peers};
 
@@ -61,6 +62,7 @@ struct Encoding {
     whole: Arc<FragmentReader>,
     layout: Layout,
     files: ArtifactFiles,
+    priority: Priority,
     /// By fragment, for those that are durable.
     receipts: Mutex<BTreeMap<usize, Receipt>>,
 }
@@ -86,7 +88,7 @@ impl Encoding {
                 node,
                 artifact_id,
                 number,
-                &mut TrackedFragment { data, steps },
+                &mut TrackedFragment { data, steps, priority: &self.priority },
             )?
         };
         let receipt = if is_copy {
@@ -109,6 +111,7 @@ impl Artifacts {
         layout: Layout,
         files: ArtifactFiles,
         nodes: &[u64],
+        priority: Priority,
     ) -> Result<EncodeOutcome, CallError> {
         let fragments = layout.coding().fragments();
         let (chosen, substitutes) = nodes.split_at(fragments.min(nodes.len()));
@@ -119,6 +122,7 @@ impl Artifacts {
             whole: whole.clone(),
             layout,
             files,
+            priority,
             receipts: Mutex::default(),
         });
         let mut refused = self.store_fragments(&encoding, chosen, 0..fragments)?;
@@ -201,7 +205,13 @@ mod tests {
         whole.write(bytes).unwrap();
         whole.finish(None, None).unwrap();
         let layout = Layout::new(coding, bytes.len() as u64);
-        fixture.nodes[&1].encode(&Arc::new(whole.reader().unwrap()), layout, FILES, nodes)
+        fixture.nodes[&1].encode(
+            &Arc::new(whole.reader().unwrap()),
+            layout,
+            FILES,
+            nodes,
+            Priority::Normal,
+        )
     }
 
     #[test]

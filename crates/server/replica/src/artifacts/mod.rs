@@ -10,6 +10,7 @@ pub(crate) mod gc;
 pub(crate) mod incoming;
 pub(crate) mod joined;
 pub(crate) mod place;
+pub(crate) mod priority;
 pub(crate) mod repairing_reader;
 pub(crate) mod rereplicate;
 pub(crate) mod scrubber;

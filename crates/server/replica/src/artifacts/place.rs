@@ -9,6 +9,7 @@ use raftgrid_state_machine::SHARD_STATE_KIND;
 use raftgrid_state_machine::limits::PLACEMENT_MAX;
 
 use crate::artifacts::encode::EncodeOutcome;
+use crate::artifacts::priority::Priority;
 use crate::artifacts::store::{
     ArtifactFiles, Artifacts, BeginOutcome, Description, PlacedArtifact,
 };
@@ -64,7 +65,8 @@ impl Artifacts {
             };
             let whole = Arc::new(written.reader()?);
             let files = ArtifactFiles { artifact_id, generation: 0 };
-            match self.encode(&whole, layout, files, &candidates[..live])? {
+            let priority = Priority::of(self, description, total_bytes);
+            match self.encode(&whole, layout, files, &candidates[..live], priority)? {
                 EncodeOutcome::Complete(receipts) => {
                     // A reader on this replica then needs no fragments of other replicas. The state
                     // of a shard is read only if its trainer is lost.

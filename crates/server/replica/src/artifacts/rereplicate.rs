@@ -20,6 +20,7 @@ use slog::{Logger, info};
 use crate::artifacts::copies::{LocalFragment, copy_receipt};
 use crate::artifacts::decode::fragment_digest;
 use crate::artifacts::encode::{EncodeOutcome, fragment_receipt};
+use crate::artifacts::priority::Priority;
 use crate::artifacts::store::{ArtifactFiles, Artifacts, coding_of, digest_of};
 use crate::ports::CallError;
 
@@ -242,6 +243,7 @@ impl Rereplication {
                 Layout::new(coding, row.total_bytes),
                 files,
                 &nodes,
+                Priority::Normal,
             )? {
                 EncodeOutcome::Complete(receipts) => break (coding, receipts),
                 EncodeOutcome::Incomplete(refused) => nodes.retain(|node| !refused.contains(node)),
