@@ -23,6 +23,8 @@ dies_at = options.pop("dies_at", None)
 puts = options.pop("puts", False)
 if options.pop("has_own_rows", False):
     options["rows"] = 40 + int(os.environ["RAFTGRID_TASK"][-1])
+if options.pop("has_large_states", False):
+    importlib.import_module("raftgrid._generated.wire_limits").SMALL_STATE_BYTES_MAX = 0
 batches = []
 
 def before_forward(module, _):
@@ -87,7 +89,8 @@ def trainings(shared_cluster, tmp_path):
 def test_a_loop_pauses_at_its_limit_gets_more_epochs_and_survives_a_kill(trainings, jobs):
     from plain_script import script
 
-    job = trainings.train("parts", "--shards", 2, "--rounds", 5, syncs_at_end=True)
+    options = dict(syncs_at_end=True, has_large_states=True)
+    job = trainings.train("parts", "--shards", 2, "--rounds", 5, **options)
     assert (job["phase"], job["rounds_committed"]) == ("paused", 5), job["reason"]
     assert trainings.resume("parts", "--rounds", 99)["phase"] == "completed"
     job = trainings.resume("parts", "--", "plain", {"epochs": 4, "mark": trainings.mark})

@@ -17,7 +17,7 @@ import raftgrid
 from raftgrid import Outcome
 from raftgrid._client import artifacts
 from raftgrid._client.control_plane import client_from_environment
-from raftgrid._common import limits
+from raftgrid._generated import wire_limits
 from raftgrid._generated.wire_limits import REPLAYED_ROUNDS_MAX
 from raftgrid._tensors.tensor_file import File
 from raftgrid._trainer import memory, workerd_backend
@@ -49,7 +49,7 @@ def workerd(monkeypatch):
 
 @pytest.fixture
 def large(monkeypatch):
-    monkeypatch.setattr(limits, "SMALL_STATE_BYTES_MAX", 0)
+    monkeypatch.setattr(wire_limits, "SMALL_STATE_BYTES_MAX", 0)
 
 
 def train(job, until=None, noise=0.0, at_the_end=lambda: None):
@@ -114,7 +114,7 @@ def test_a_new_process_replays_nothing_if_a_worker_has_the_state(workerd, large,
 
 def test_a_worker_that_cannot_open_the_files_of_a_state_gets_its_bytes(workerd):
     backend = raftgrid.init()._backend
-    data = os.urandom(2 * limits.SMALL_STATE_BYTES_MAX + 1)
+    data = os.urandom(2 * wire_limits.SMALL_STATE_BYTES_MAX + 1)
     name = StateId(0, 1, b"digest")
     backend.keep_state(name, Snapshot.copy_of(File([data])))
     assert workerd.calls.count("KeepState") == 2 and bytes(backend.get_held_state(name)) == data
@@ -250,7 +250,7 @@ def test_a_step_after_sigterm_leaves_nothing_to_store(large):
 
 
 def test_snapshots_in_memory_and_in_files_can_be_joined_cut_and_pickled():
-    parts = [b"abc", os.urandom(limits.SMALL_STATE_BYTES_MAX + 1), b"", b"xyz"]
+    parts = [b"abc", os.urandom(wire_limits.SMALL_STATE_BYTES_MAX + 1), b"", b"xyz"]
     joined = Snapshot.join([Snapshot.copy_of(File([part])) for part in parts])
     whole = b"".join(parts)
     pickled = pickle.dumps(joined)

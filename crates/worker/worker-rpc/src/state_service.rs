@@ -61,7 +61,12 @@ impl StateService {
         if file.total_bytes() < head.total_bytes {
             return Err(invalid("total_bytes", "is more than the parts have"));
         }
-        self.keeper(task)?.keep(head.take_id(), file);
+        let keeper = self.keeper(task)?;
+        if head.is_final {
+            keeper.keep_final(head.take_id(), file);
+        } else {
+            keeper.keep(head.take_id(), file);
+        }
         Ok(KeepStateResponse::new())
     }
 
@@ -83,8 +88,8 @@ impl StateService {
         task: &Arc<TaskContext>,
         stream: &mut RequestStream<AwaitStateRequest>,
     ) -> Result<AwaitStateResponse, RpcStatus> {
-        let shard = block_on(read_single(stream))?.shard;
-        let stored = self.keeper(task)?.await_upload(shard, STATE_WAIT);
+        let request = block_on(read_single(stream))?;
+        let stored = self.keeper(task)?.await_upload(&request, STATE_WAIT);
         let artifact = stored.map_err(|error| control_plane_status(&error))?.unwrap_or_default();
         Ok(AwaitStateResponse { artifact, ..AwaitStateResponse::default() })
     }

@@ -158,9 +158,6 @@ const _: () = assert!(POLL_PROMPT_MS < POLL_PAUSE_MS);
 
 /// Files of a trainer that one state of a shard may keep open. A state with more is copied.
 pub const STATE_FILES_MAX: usize = 32;
-/// How long each chunk of a state waits during a sync, in milliseconds. A replica ends an upload
-/// that is silent for 30 s.
-pub const STATE_CHUNK_PAUSE_MS: u64 = 5_000;
 /// Pause after a failed upload of a state, and between two looks at its attempt, in milliseconds.
 pub const STATE_POLL_MS: u64 = 250;
 /// How long the worker holds states that aren't stored after their attempt has ended, in

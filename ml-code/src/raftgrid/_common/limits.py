@@ -80,8 +80,6 @@ STAGING_BYTES = 64 << 20
 """Pinned memory for copies between a GPU and the host. A multiple of 64."""
 ROWS_MAX = 1 << 62
 """Rows of an epoch."""
-SMALL_STATE_BYTES_MAX = 1 << 20
-"""A shard's state up to this size stays in memory, and is stored before each of its gradients."""
 STATE_COPY_WAIT_S = 2.0
 """How long a trainer waits for a state that another one is still copying. Then it replays."""
 COMMIT_POLL_S = 0.1

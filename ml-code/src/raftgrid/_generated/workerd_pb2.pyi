@@ -60,30 +60,34 @@ class ShouldStopResponse(_message.Message):
     def __init__(self, stop: bool = ..., reason: _Optional[str] = ...) -> None: ...
 
 class StatePart(_message.Message):
-    __slots__ = ("id", "total_bytes", "data", "location", "start", "length")
+    __slots__ = ("id", "total_bytes", "data", "location", "start", "length", "is_final")
     ID_FIELD_NUMBER: _ClassVar[int]
     TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
     LOCATION_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     LENGTH_FIELD_NUMBER: _ClassVar[int]
+    IS_FINAL_FIELD_NUMBER: _ClassVar[int]
     id: _ml_pb2.StateId
     total_bytes: int
     data: bytes
     location: str
     start: int
     length: int
-    def __init__(self, id: _Optional[_Union[_ml_pb2.StateId, _Mapping]] = ..., total_bytes: _Optional[int] = ..., data: _Optional[bytes] = ..., location: _Optional[str] = ..., start: _Optional[int] = ..., length: _Optional[int] = ...) -> None: ...
+    is_final: bool
+    def __init__(self, id: _Optional[_Union[_ml_pb2.StateId, _Mapping]] = ..., total_bytes: _Optional[int] = ..., data: _Optional[bytes] = ..., location: _Optional[str] = ..., start: _Optional[int] = ..., length: _Optional[int] = ..., is_final: bool = ...) -> None: ...
 
 class KeepStateResponse(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
 class AwaitStateRequest(_message.Message):
-    __slots__ = ("shard",)
+    __slots__ = ("shard", "is_final")
     SHARD_FIELD_NUMBER: _ClassVar[int]
+    IS_FINAL_FIELD_NUMBER: _ClassVar[int]
     shard: int
-    def __init__(self, shard: _Optional[int] = ...) -> None: ...
+    is_final: bool
+    def __init__(self, shard: _Optional[int] = ..., is_final: bool = ...) -> None: ...
 
 class AwaitStateResponse(_message.Message):
     __slots__ = ("artifact",)

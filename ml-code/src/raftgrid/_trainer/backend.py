@@ -229,8 +229,12 @@ class Backend(Protocol):
     def get_held_state(self, name: StateId) -> Optional[Snapshot]:
         """Returns a state from this worker or another one, or None if none has it."""
 
-    def name_final_state(self, step: StepInfo, artifact: str) -> None:
-        """Records the state behind a loop that has ended before this step."""
+    def keep_final_state(self, name: StateId, state: Optional[Snapshot]) -> None:
+        """Like `keep_state`, for the state behind a loop. None stands for the last such state,
+        after a round that has changed nothing. `keep_state` drops it."""
+
+    def await_final_state(self, shard: int) -> None:
+        """Returns when the ledger has the final state. Any thread can call it."""
 
     def send_digest(self, round: int, shard: int, digest: bytes, sketch: bytes) -> None:
         """Sends the digest of a replayed step's gradient, which the ledger compares."""

@@ -9,8 +9,7 @@ from __future__ import annotations
 import threading
 from typing import Dict, NamedTuple, Optional
 
-from .._common import limits
-from .._generated.wire_limits import REPLAYED_ROUNDS_MAX
+from .._generated import wire_limits
 from .backend import Backend, StateId, StepInfo, StoredState
 from .snapshot import Snapshot
 
@@ -57,8 +56,8 @@ class HeldStates:
         would get too long."""
         if not after:
             return StoredState()
-        may_follow = len(after) > limits.SMALL_STATE_BYTES_MAX and not self._is_stopping
-        if may_follow and step.round - step.stored_round < REPLAYED_ROUNDS_MAX:
+        may_follow = len(after) > wire_limits.SMALL_STATE_BYTES_MAX and not self._is_stopping
+        if may_follow and step.round - step.stored_round < wire_limits.REPLAYED_ROUNDS_MAX:
             return StoredState(step.shard_state_artifact, step.round + 1 - step.stored_round)
         if may_follow and before.is_with_worker:
             return StoredState(self._backend.await_state(step.shard), 1)

@@ -8,7 +8,7 @@ import tempfile
 import weakref
 from typing import IO, Any, Iterable, Iterator, NamedTuple, Tuple, Union
 
-from .._common.limits import SMALL_STATE_BYTES_MAX
+from .._generated.wire_limits import SMALL_STATE_BYTES_MAX
 from .._tensors.tensor_file import File
 
 _READ_BYTES = 4 << 20

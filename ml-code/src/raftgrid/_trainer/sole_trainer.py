@@ -33,7 +33,10 @@ class SoleTrainer:
     def get_held_state(self, name: StateId) -> Optional[Snapshot]:
         return None
 
-    def name_final_state(self, step: StepInfo, artifact: str) -> None:
+    def keep_final_state(self, name: StateId, state: Optional[Snapshot]) -> None:
+        return None
+
+    def await_final_state(self, shard: int) -> None:
         return None
 
     def detach(self, raw: RawGradient) -> RawGradient:

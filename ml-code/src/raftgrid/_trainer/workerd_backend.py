@@ -111,6 +111,8 @@ class WorkerdBackend:
         """That of the job, if it had one when this attempt began."""
         self._stored_here: Dict[int, str] = {}
         """By shard: the artifact of its newest state, if the worker has failed to keep that."""
+        self._final_stored_here = ""
+        """The same for the state behind a loop."""
         self._model_digests: Dict[int, bytes] = {}
         """It has only the last model."""
         self._distrusts_state = False
@@ -294,8 +296,26 @@ class WorkerdBackend:
         return artifacts.put(self._client(shard), "", file, "shard-state", self.info.job_id)
 
     def keep_state(self, name: StateId, state: Snapshot) -> None:
+        self._stored_here.pop(name.shard, None)
+        if not self._hand_over(name, state, is_final=False):
+            artifact = self.put_state(state, name.shard)
+            self._name_state(name, artifact, is_final=False)
+            self._stored_here[name.shard] = artifact
+
+    def keep_final_state(self, name: StateId, state: Optional[Snapshot]) -> None:
+        if state is not None:
+            is_kept = self._hand_over(name, state, is_final=True)
+            self._final_stored_here = "" if is_kept else self.put_state(state, name.shard)
+        if self._final_stored_here:
+            self._name_state(name, self._final_stored_here, is_final=True)
+        elif state is None:
+            self._hand_over(name, Snapshot([]), is_final=True)
+
+    def _hand_over(self, name: StateId, state: Snapshot, is_final: bool) -> bool:
+        """Returns False if the worker can't keep the state."""
+
         def send(parts: Iterable[Union[Snapshot, Location]]) -> None:
-            messages = _state_messages(name, len(state), parts)
+            messages = _state_messages(name, len(state), is_final, parts)
             timeout = _stream_timeout(len(state))
             self._task.KeepState(messages, timeout=timeout, metadata=self._metadata)
 
@@ -307,27 +327,37 @@ class WorkerdBackend:
                     raise
                 send([state])
 
-        self._stored_here.pop(name.shard, None)
         try:
             self._call("KeepState", lend_or_copy)
         except LeaseLost:
             raise
         except RaftgridError as error:  # as when the worker's disk is full
             _log.warning("this step waits for the upload of its state: %s", error)
-            self._store_here(name, state)
+            return False
+        return True
 
-    def _store_here(self, name: StateId, state: Snapshot) -> None:
-        artifact = self.put_state(state, name.shard)
+    def _name_state(self, name: StateId, artifact: str, is_final: bool) -> None:
         if name.digest:
             self._send_again(
-                name.next_round - 1, name.shard, name.digest, shard_state_artifact=artifact
+                name.next_round - 1,
+                name.shard,
+                name.digest,
+                shard_state_artifact=artifact,
+                is_final_state=is_final,
             )
-        self._stored_here[name.shard] = artifact
 
     def await_state(self, shard: int) -> str:
-        artifact = self._stored_here.get(shard, "")
+        return self._stored_here.get(shard) or self._await_upload(shard, is_final=False)
+
+    def await_final_state(self, shard: int) -> None:
+        if not self._final_stored_here:
+            self._await_upload(shard, is_final=True)
+
+    def _await_upload(self, shard: int, is_final: bool) -> str:
+        request = workerd_pb2.AwaitStateRequest(shard=shard, is_final=is_final)
+        artifact = ""
         while not artifact:
-            artifact = self._ask("AwaitState", workerd_pb2.AwaitStateRequest(shard=shard)).artifact
+            artifact = self._ask("AwaitState", request).artifact
         return artifact
 
     def get_held_state(self, name: StateId) -> Optional[Snapshot]:
@@ -360,16 +390,6 @@ class WorkerdBackend:
             if response.pace or response.finished:
                 return response.pace
             time.sleep(RETRY_FIRST_S)  # workerd may answer without waiting
-
-    def name_final_state(self, step: StepInfo, artifact: str) -> None:
-        if step.previous_digest:
-            self._send_again(
-                step.round - 1,
-                step.shard,
-                step.previous_digest,
-                shard_state_artifact=artifact,
-                is_final_state=True,
-            )
 
     def send_digest(self, round: int, shard: int, digest: bytes, sketch: bytes) -> None:
         fingerprint = platform_fingerprint() if self._pins_shards else b""
@@ -626,9 +646,10 @@ def _state_id(name: ml_pb2.StateId) -> StateId:
 
 
 def _state_messages(
-    name: StateId, total_bytes: int, parts: Iterable[Union[Snapshot, Location]]
+    name: StateId, total_bytes: int, is_final: bool, parts: Iterable[Union[Snapshot, Location]]
 ) -> Iterator[workerd_pb2.StatePart]:
-    yield workerd_pb2.StatePart(id=ml_pb2.StateId(**name._asdict()), total_bytes=total_bytes)
+    state_id = ml_pb2.StateId(**name._asdict())
+    yield workerd_pb2.StatePart(id=state_id, total_bytes=total_bytes, is_final=is_final)
     for part in parts:
         if isinstance(part, Location):
             yield workerd_pb2.StatePart(**part._asdict())

@@ -9,7 +9,7 @@ import tempfile
 from pathlib import Path
 from typing import Dict, Iterator, NamedTuple, Tuple
 
-from .._common.limits import SMALL_STATE_BYTES_MAX
+from .._generated.wire_limits import SMALL_STATE_BYTES_MAX
 from .._trainer.snapshot import Snapshot
 from ..errors import ScriptRefused
 from . import _parts

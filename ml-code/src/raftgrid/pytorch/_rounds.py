@@ -25,7 +25,7 @@ from .._trainer.backend import BatchSpan, GradientInfo, Outcome, StepInfo, Store
 from .._trainer.drain import Drain, exit_quietly
 from .._trainer.replay_backend import ReplayBackend
 from .._trainer.trainer import Trainer
-from ..errors import ScriptRefused
+from ..errors import RaftgridError, ScriptRefused
 from . import _background, _messages, _start
 from ._journal import Journal
 from ._messages import Kind, Message
@@ -86,8 +86,6 @@ class Rounds:
         self.is_same_script = (assigned.donor or assigned).has_same_program or self.is_replay
         """Otherwise the first state is that of a script which the user may have changed."""
         self._is_own_state = assigned.has_same_program and not assigned.donor
-        self._final_artifact = ""
-        """The state behind the script's loop, until the next update."""
         Drain(self._hand_over).watch()
 
     @property
@@ -185,12 +183,18 @@ class Rounds:
         sync.next_step = _background.start(offer)
 
     def keep_final(self, state: Parts) -> None:
-        """Stores the state behind a loop, for a script with more epochs. No restart uses it: the
+        """Takes the state behind a loop, for a script with more epochs. No restart uses it: the
         loop would be empty, and its variables undefined."""
         if self._island.rank == 0:
-            file = self._journal_of(state).file_of_state()
-            self._final_artifact = self._backend.put_state(file, self._step.shard)
-            self._backend.name_final_state(self._step, self._final_artifact)
+            self._uploads.offer_final(self._step, self._journal_of(state).file_of_state())
+
+    def await_final(self) -> None:
+        """Call it before the process ends, also after an error: the user may correct the code
+        behind the loop, and resume the job."""
+        try:
+            self._uploads.await_final()
+        except RaftgridError as error:
+            _log.warning("raftgrid: the state behind the loop isn't stored: %s", error)
 
     def sync(self, own: Message, report: Report) -> Optional[List[Message]]:
         """Ends the round, and loads the next model. Returns the messages of all shards, or None if
@@ -205,7 +209,7 @@ class Rounds:
         if messages is None:
             self._hand_over()
         if has_changed or messages is None:
-            self._final_artifact = ""
+            self._uploads.drop_final()
             with self.stopwatch.paused():
                 self.load_model()
         else:
@@ -213,8 +217,7 @@ class Rounds:
         return messages
 
     def _follow_unchanged_model(self) -> None:
-        if self._final_artifact:
-            self._backend.name_final_state(self._step, self._final_artifact)
+        self._uploads.move_final(self._step)
         if not self.is_replay:
             # The next sync needs it, and the worker slows its uploads until it has served it.
             with self.stopwatch.paused():
@@ -222,7 +225,7 @@ class Rounds:
 
     def begin_sync(self, own: Message, report: Report) -> None:
         """Ends the round without waiting for the next model. Call `merge` before the next sync."""
-        self._final_artifact = ""
+        self._uploads.drop_final()
         # `gridctl job replay` ends its process inside of the last push.
         overlaps = not isinstance(self._backend, ReplayBackend)
         self._delayed = self._send(own, report, overlaps)

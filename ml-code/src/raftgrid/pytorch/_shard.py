@@ -453,7 +453,10 @@ class Shard:
         assert self._rounds is not None
         backend = self._trainer.backend
         has_crashed = hasattr(sys, "last_value")
-        if pid != os.getpid() or has_crashed or backend.should_stop():
+        if pid != os.getpid():
+            return
+        self._rounds.await_final()
+        if has_crashed or backend.should_stop():
             return
         if error := self._rounds.await_push():
             self._report(f"its last sync has failed: {error}")

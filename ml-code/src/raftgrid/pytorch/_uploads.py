@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import Optional
 
-from .._common import limits
-from .._generated.wire_limits import REPLAYED_ROUNDS_MAX
+from .._generated import wire_limits
 from .._trainer.backend import Backend, StateId, StepInfo, StoredState
 from .._trainer.snapshot import Snapshot
 from ._messages import Kind, decode_all
@@ -32,6 +31,8 @@ class Uploads:
         self._kept_round = -1
         """The first one that a process computes from the worker's newest state."""
         self._is_awaited = False
+        self._has_final = False
+        """Whether the worker has the state behind a loop, and no update has followed."""
 
     def offer(self, step: StepInfo, state: Snapshot) -> None:
         """Takes the state before a step, unless it has that one."""
@@ -40,14 +41,40 @@ class Uploads:
         # The state of a changed script doesn't follow from the last gradient.
         digest = step.previous_digest if step.has_same_program and not step.donor else b""
         self._backend.keep_state(StateId(self._shard, step.round, digest), state)
+        self._has_final = False
         self._kept_round = step.round
-        self._is_awaited = len(state) <= limits.SMALL_STATE_BYTES_MAX or not self._has_own_state
+        self._is_awaited = (
+            len(state) <= wire_limits.SMALL_STATE_BYTES_MAX or not self._has_own_state
+        )
         self._is_awaited |= follows_evaluation(step)
         self._has_own_state = True
 
+    def offer_final(self, step: StepInfo, state: Snapshot) -> None:
+        """Takes the state behind a loop that has ended before this step."""
+        self._backend.keep_final_state(self._name_of_final(step), state)
+        self._has_final = True
+        if len(state) <= wire_limits.SMALL_STATE_BYTES_MAX:
+            self.await_final()
+
+    def move_final(self, step: StepInfo) -> None:
+        """Call it after a round that has changed nothing."""
+        if self._has_final:
+            self._backend.keep_final_state(self._name_of_final(step), None)
+
+    def drop_final(self) -> None:
+        """Call it when the model changes."""
+        self._has_final = False
+
+    def await_final(self) -> None:
+        if self._has_final:
+            self._backend.await_final_state(self._shard)
+
+    def _name_of_final(self, step: StepInfo) -> StateId:
+        return StateId(self._shard, step.round, step.previous_digest)
+
     def for_gradient(self, step: StepInfo, needs_main: bool) -> Optional[StoredState]:
         """Returns what the gradient of a step names, or None if all states are too old."""
-        oldest_round = max(step.round + 1 - REPLAYED_ROUNDS_MAX, 0)
+        oldest_round = max(step.round + 1 - wire_limits.REPLAYED_ROUNDS_MAX, 0)
         # After a crash in the evaluation, the shard must repeat it, and not take a later state.
         self._is_awaited |= needs_main and self._is_outdated
         if step.stored_round >= oldest_round and not self._is_awaited:
@@ -63,3 +90,4 @@ class Uploads:
         """Waits until the newest state is stored, unless it is older than this round."""
         if self._kept_round >= round:
             self._backend.await_state(self._shard)
+        self.await_final()

@@ -58,17 +58,26 @@ impl StateFile {
     }
 
     pub(super) fn reader(&self, offset: u64) -> impl Read + Seek {
-        Reader { state: self, offset }
+        Reader { state: self, offset, is_wanted: &|| true }
+    }
+
+    /// Returns a reader from the start, which fails as soon as `is_wanted` returns false.
+    pub(super) fn reader_while<'a>(&'a self, is_wanted: &'a dyn Fn() -> bool) -> impl Read + Seek {
+        Reader { state: self, offset: 0, is_wanted }
     }
 }
 
 struct Reader<'a> {
     state: &'a StateFile,
     offset: u64,
+    is_wanted: &'a dyn Fn() -> bool,
 }
 
 impl Read for Reader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if !(self.is_wanted)() {
+            return Err(io::Error::other("another state is more urgent"));
+        }
         let mut skipped = self.offset;
         for range in &self.state.ranges {
             if skipped < range.length {

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
-use raftgrid_proto::limits::CHUNK_BYTES_MAX;
-use raftgrid_proto::v1::{GetStateRequest, GradientChunk, StateChunk, StateId};
+use raftgrid_proto::limits::{CHUNK_BYTES_MAX, STATE_CHUNK_PAUSE_MS};
+use raftgrid_proto::v1::{AwaitStateRequest, GetStateRequest, GradientChunk, StateChunk, StateId};
 use slog::{Logger, warn};
 
 use super::file::StateFile;
 use super::queue::{Queue, State, Upload};
 use crate::control_plane::{ControlPlane, ControlPlaneError};
-use crate::limits::{STATE_CHUNK_PAUSE_MS, STATE_LINGER_MS, STATE_POLL_MS};
+use crate::limits::{STATE_LINGER_MS, STATE_POLL_MS};
 use crate::random::random_token;
 use crate::table::TaskContext;
 
@@ -59,6 +59,17 @@ impl Keeper {
         self.changed.notify_all();
     }
 
+    /// Takes the state behind the script's loop. An empty file stands for the last such state.
+    pub fn keep_final(&self, id: StateId, file: StateFile) {
+        let mut shared = self.shared.lock();
+        if file.total_bytes() == 0 {
+            shared.queue.move_final(id);
+        } else {
+            shared.queue.add_final(id, file);
+        }
+        self.changed.notify_all();
+    }
+
     /// Slows the uploads, because the gradients of this round need the link.
     pub fn begin_sync(&self, round: u64) {
         self.shared.lock().syncing_round = Some(round);
@@ -77,19 +88,22 @@ impl Keeper {
         }
     }
 
-    /// Returns the artifact of the shard's newest state, or `None` if it isn't stored in time.
-    /// Fails if its upload has failed, or if there is no such state.
+    /// Returns the artifact of the shard's newest or final state, or `None` if it isn't stored in
+    /// time. Fails if its upload has failed, or if there is no such state.
     pub fn await_upload(
         &self,
-        shard: u32,
+        request: &AwaitStateRequest,
         timeout: Duration,
     ) -> Result<Option<String>, ControlPlaneError> {
         self.end_sync();
         let deadline = Instant::now() + timeout;
+        let shard = request.shard;
         let missing = || ControlPlaneError::NotFound(format!("a state of shard {shard}"));
         let mut shared = self.shared.lock();
         loop {
-            if let Upload::Ended(result) = &shared.queue.newest(shard).ok_or_else(missing)?.upload {
+            let queue = &mut shared.queue;
+            let state = if request.is_final { queue.await_final() } else { queue.newest(shard) };
+            if let Upload::Ended(result) = &state.ok_or_else(missing)?.upload {
                 return result.clone().map(Some);
             }
             if self.changed.wait_until(&mut shared, deadline).timed_out() {
@@ -120,6 +134,9 @@ impl Keeper {
             let Some(state) = self.next_upload() else { continue };
             let result = self.store(&state);
             if let Err(error) = &result {
+                if !self.is_wanted(&state) {
+                    continue;
+                }
                 warn!(self.logger, "the state of a shard isn't stored";
                     "task" => &self.task.task_id, "shard" => state.id.shard, "error" => %error);
             }
@@ -155,11 +172,10 @@ impl Keeper {
     fn store(&self, state: &State) -> Result<String, ControlPlaneError> {
         let task = &self.task;
         let id = &state.id;
-        let artifact = self.retry(|| {
-            let mut body = state.file.reader(0);
-            self.control_plane
-                .put_state(&task.job_id, id.shard, &mut body, &|| self.yield_to_sync())
-        })?;
+        let artifact = match &state.artifact {
+            Some(artifact) => artifact.clone(),
+            None => self.retry(|| self.upload(state))?,
+        };
         if id.digest.is_empty() {
             return Ok(artifact);
         }
@@ -172,10 +188,22 @@ impl Keeper {
             shard: id.shard,
             offered_digest: id.digest.clone(),
             shard_state_artifact: artifact.clone(),
+            is_final_state: state.is_final,
             ..GradientChunk::default()
         };
         self.retry(|| self.control_plane.send_gradients(&again, &mut io::empty()))?;
         Ok(artifact)
+    }
+
+    fn upload(&self, state: &State) -> Result<String, ControlPlaneError> {
+        let is_wanted = || self.is_wanted(state);
+        let mut body = state.file.reader_while(&is_wanted);
+        let job_id = &self.task.job_id;
+        self.control_plane.put_state(job_id, state.id.shard, &mut body, &|| self.yield_to_sync())
+    }
+
+    fn is_wanted(&self, state: &State) -> bool {
+        self.shared.lock().queue.is_wanted(state)
     }
 
     fn yield_to_sync(&self) {

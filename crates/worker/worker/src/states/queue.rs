@@ -26,7 +26,28 @@ pub(super) struct State {
     pub(super) id: StateId,
     pub(super) file: Arc<StateFile>,
     pub(super) upload: Upload,
+    /// It is from behind the script's loop. Only a script with more epochs starts from it.
+    pub(super) is_final: bool,
+    /// The cluster has its bytes, but the ledger doesn't name them after this round yet.
+    pub(super) artifact: Option<String>,
     is_common: bool,
+}
+
+impl State {
+    fn due(id: StateId, file: StateFile) -> Self {
+        Self {
+            id,
+            file: Arc::new(file),
+            upload: Upload::Due,
+            is_final: false,
+            artifact: None,
+            is_common: false,
+        }
+    }
+
+    fn has_file_of(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.file, &other.file)
+    }
 }
 
 /// Keeps the states of the two newest rounds, and older states that are due for an upload. The
@@ -34,6 +55,10 @@ pub(super) struct State {
 #[derive(Default)]
 pub(super) struct Queue {
     states: Vec<State>,
+    /// It is dropped when the script begins another loop.
+    final_state: Option<State>,
+    /// The script has ended, and its process waits only for the final state.
+    is_final_awaited: bool,
 }
 
 impl Queue {
@@ -50,7 +75,27 @@ impl Queue {
         }
         let oldest_round = id.next_round.saturating_sub(1);
         self.states.retain(|it| it.upload == Upload::Due || it.id.next_round >= oldest_round);
-        self.states.push(State { id, file: Arc::new(file), upload: Upload::Due, is_common });
+        self.states.push(State { is_common, ..State::due(id, file) });
+        self.final_state = None;
+        self.is_final_awaited = false;
+    }
+
+    pub(super) fn add_final(&mut self, id: StateId, file: StateFile) {
+        self.final_state = Some(State { is_final: true, ..State::due(id, file) });
+    }
+
+    /// Lets the final state follow a later round, without another upload of its bytes.
+    pub(super) fn move_final(&mut self, id: StateId) {
+        if let Some(state) = &mut self.final_state {
+            state.id = id;
+            state.upload = Upload::Due;
+        }
+    }
+
+    /// Returns the final state, and gives it the link.
+    pub(super) fn await_final(&mut self) -> Option<&State> {
+        self.is_final_awaited = true;
+        self.final_state.as_ref()
     }
 
     pub(super) fn find(&self, id: &StateId) -> Option<&State> {
@@ -62,7 +107,17 @@ impl Queue {
     }
 
     pub(super) fn next_upload(&self) -> Option<&State> {
-        self.states.iter().find(|state| state.upload == Upload::Due)
+        let mut by_priority = self.final_state.iter().chain(&self.states);
+        by_priority.find(|state| state.upload == Upload::Due)
+    }
+
+    /// Whether the upload of this state should go on.
+    pub(super) fn is_wanted(&self, uploading: &State) -> bool {
+        let due_final = self.final_state.as_ref().filter(|state| state.upload == Upload::Due);
+        if uploading.is_final {
+            return due_final.is_some_and(|state| state.has_file_of(uploading));
+        }
+        !(self.is_final_awaited && due_final.is_some())
     }
 
     pub(super) fn has_unstored(&self) -> bool {
@@ -70,7 +125,11 @@ impl Queue {
     }
 
     pub(super) fn end_upload(&mut self, ended: &State, result: Result<String, ControlPlaneError>) {
-        if let Some(state) = self.states.iter_mut().find(|it| Arc::ptr_eq(&it.file, &ended.file)) {
+        let mut all = self.states.iter_mut().chain(&mut self.final_state);
+        let Some(state) = all.find(|state| state.has_file_of(ended)) else { return };
+        state.artifact = result.clone().ok();
+        // A final state that has moved during its upload stays due.
+        if state.id == ended.id {
             state.upload = Upload::Ended(result);
         }
     }
@@ -107,5 +166,52 @@ mod tests {
         queue.add(id(0, 3), StateFile::default());
         queue.end_upload(&withdrawn, Ok("7".to_owned()));
         assert_eq!(queue.newest(0).map(|state| &state.upload), Some(&Upload::Due));
+    }
+
+    fn begin_upload(queue: &Queue) -> State {
+        queue.next_upload().cloned().expect("it is due")
+    }
+
+    #[test]
+    fn a_final_state_interrupts_another_upload_only_when_its_script_has_ended() {
+        let mut queue = Queue::default();
+        queue.add(id(0, 3), StateFile::default());
+        let older = begin_upload(&queue);
+        queue.add_final(id(0, 4), StateFile::default());
+        assert!(queue.is_wanted(&older));
+        queue.await_final();
+        assert!(!queue.is_wanted(&older));
+        let last = begin_upload(&queue);
+        assert!(last.is_final && queue.is_wanted(&last));
+        queue.end_upload(&last, Ok("7".to_owned()));
+        assert!(queue.is_wanted(&older));
+    }
+
+    #[test]
+    fn another_loop_ends_the_upload_of_a_final_state_and_no_restart_gets_one() {
+        let mut queue = Queue::default();
+        queue.add_final(id(0, 4), StateFile::default());
+        assert!(queue.find(&id(0, 4)).is_none());
+        let outdated = begin_upload(&queue);
+        queue.add(id(0, 4), StateFile::default());
+        assert!(!queue.is_wanted(&outdated));
+        assert!(!begin_upload(&queue).is_final);
+    }
+
+    #[test]
+    fn a_final_state_that_moves_is_named_again_but_uploaded_once() {
+        let mut queue = Queue::default();
+        queue.add_final(id(0, 4), StateFile::default());
+        let first = begin_upload(&queue);
+        queue.move_final(id(0, 5));
+        assert!(queue.is_wanted(&first));
+        queue.end_upload(&first, Ok("7".to_owned()));
+        for next_round in [5, 6] {
+            let again = begin_upload(&queue);
+            assert_eq!((again.id.next_round, again.artifact.as_deref()), (next_round, Some("7")));
+            queue.end_upload(&again, Ok("7".to_owned()));
+            assert!(queue.next_upload().is_none());
+            queue.move_final(id(0, 6));
+        }
     }
 }
