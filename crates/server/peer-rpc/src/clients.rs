@@ -97,7 +97,7 @@ impl Patience {
     fn for_fragment(data: &dyn FragmentSource) -> Self {
         let bytes = data.total_bytes();
         let disk_time = Duration::from_secs(bytes / limits::FRAGMENT_BYTES_PER_SECOND_MIN);
-        if data.is_background() {
+        if data.is_patient() {
             let stall = limits::FRAGMENT_STALL_MAX;
             return Self { channel: ChannelKind::Patient, stall, receipt: stall + disk_time };
         }

@@ -430,8 +430,8 @@ pub trait FragmentSource {
     fn total_bytes(&self) -> u64;
     /// SHA-256 of all bytes. It is unknown for a new fragment, which is encoded while it is sent.
     fn digest(&self) -> Option<[u8; 32]>;
-    /// Whether nobody waits for it. Then a slow peer is better than a new beginning at another one.
-    fn is_background(&self) -> bool {
+    /// Whether a slow peer is better than a new beginning.
+    fn is_patient(&self) -> bool {
         false
     }
     /// Like `Download::read_at`.

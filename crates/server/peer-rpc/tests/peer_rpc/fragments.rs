@@ -108,16 +108,16 @@ fn a_large_transfer_waits_longer_for_a_stalled_peer() {
     );
 }
 
-struct InBackground(Sent);
+struct Patient(Sent);
 
-impl FragmentSource for InBackground {
+impl FragmentSource for Patient {
     fn total_bytes(&self) -> u64 {
         self.0.total_bytes()
     }
     fn digest(&self) -> Option<[u8; 32]> {
         self.0.digest()
     }
-    fn is_background(&self) -> bool {
+    fn is_patient(&self) -> bool {
         true
     }
     fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize, CallError> {
@@ -126,12 +126,12 @@ impl FragmentSource for InBackground {
 }
 
 #[test]
-fn a_transfer_in_the_background_outlasts_a_stall_that_ends_another_one() {
+fn a_patient_transfer_outlasts_a_stall_that_ends_another_one() {
     let two = plain_peer(2);
     let clients = PeerClients::new(two.env.clone(), identity("blue", 1), book(2, &two.address));
     let stall = two.disk.stall_at(1);
     std::thread::scope(|scope| {
-        let mut state = InBackground(Sent::with_digest(content()));
+        let mut state = Patient(Sent::with_digest(content()));
         let clients = &clients;
         let background = scope.spawn(move || clients.put_fragment(2, 5, 0, &mut state));
         for artifact in [6, 7] {

@@ -188,8 +188,8 @@ impl<S: FragmentSource> FragmentSource for TrackedFragment<'_, S> {
         self.data.digest()
     }
 
-    fn is_background(&self) -> bool {
-        self.priority.is_background()
+    fn is_patient(&self) -> bool {
+        self.priority.is_patient()
     }
 
     fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize, CallError> {

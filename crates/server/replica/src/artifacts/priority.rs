@@ -1,11 +1,12 @@
-//! Lets the fragments of a shard's state give way to the sums of its job (decision 0069).
+//! Decides how the fragments of an artifact behave on a slow or busy link.
 //!
-//! A state can have 24 times the bytes of an update. All trainers wait for the update, and nobody
-//! for the state.
+//! Those of a shard's state give way to the sums of its job (decision 0069). A state can have 24
+//! times the bytes of an update. All trainers wait for the update, and nobody for the state.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftgrid_fragments::placement;
 use raftgrid_os::clock::Clock;
 use raftgrid_proto::limits::{SMALL_STATE_BYTES_MAX, STATE_CHUNK_PAUSE_MS};
 use raftgrid_proto::v1::{JobPhase, RoundPhase};
@@ -15,23 +16,21 @@ use crate::artifacts::store::{Artifacts, Description};
 use crate::limits::SEALED_ROUND_POLL_MS;
 use crate::log::views::Views;
 
-/// How the fragments of an artifact share a link with others.
 #[derive(Clone)]
 pub(crate) enum Priority {
+    /// A peer that stalls is soon replaced by another one.
     Normal,
-    /// They almost stop while a round of this job is summed.
-    Background {
-        job_id: String,
-        views: Arc<dyn Views>,
-        clock: Arc<dyn Clock>,
-    },
+    /// They wait long for a slow peer.
+    Patient,
+    /// They are patient, and almost stop while a round of this job is summed.
+    Background { job_id: String, views: Arc<dyn Views>, clock: Arc<dyn Clock> },
 }
 
 impl Priority {
     /// A gradient waits for a small state, so only a large one goes to the background.
     pub(super) fn of(artifacts: &Artifacts, description: &Description, total_bytes: u64) -> Self {
         if description.kind != SHARD_STATE_KIND || total_bytes <= SMALL_STATE_BYTES_MAX {
-            return Self::Normal;
+            return Self::in_foreground(artifacts);
         }
         Self::Background {
             job_id: description.job_id.clone(),
@@ -40,13 +39,24 @@ impl Priority {
         }
     }
 
-    pub(super) fn is_background(&self) -> bool {
-        matches!(self, Self::Background { .. })
+    /// If more peers have failed lately than the cluster survives, their links are probably just
+    /// slow. If they are really gone, no artifact can be committed anyway.
+    pub(super) fn in_foreground(artifacts: &Artifacts) -> Self {
+        let voters = artifacts.handle.status().conf.voters.len();
+        let failed = artifacts.unresponsive.list(artifacts.clock.monotonic_ms()).len();
+        if failed > placement::failures_survived(voters) { Self::Patient } else { Self::Normal }
+    }
+
+    pub(super) fn is_patient(&self) -> bool {
+        !matches!(self, Self::Normal)
     }
 
     /// Returns how long `wait_for_turn` can take.
     pub(super) fn longest_wait(&self) -> Duration {
-        Duration::from_millis(if self.is_background() { STATE_CHUNK_PAUSE_MS } else { 0 })
+        match self {
+            Self::Normal | Self::Patient => Duration::ZERO,
+            Self::Background { .. } => Duration::from_millis(STATE_CHUNK_PAUSE_MS),
+        }
     }
 
     /// Call it before each chunk. The wait has a limit, so that a sum which keeps failing doesn't
@@ -79,7 +89,7 @@ mod tests {
     use raftgrid_state_machine::{Change, Table, keys};
 
     use super::*;
-    use crate::test_fixture::FixedRows;
+    use crate::test_fixture::{FixedRows, TestFixture};
 
     /// Its time passes only in sleep.
     #[derive(Default)]
@@ -117,6 +127,16 @@ mod tests {
         Priority::Background { job_id: "own".to_owned(), views, clock: clock.clone() }
             .wait_for_turn();
         clock.monotonic_ms()
+    }
+
+    #[test]
+    fn a_replica_becomes_patient_when_both_of_its_peers_have_failed() {
+        let fixture = TestFixture::new(3);
+        let artifacts = &fixture.nodes[&1];
+        for (peer, is_patient) in [(2, false), (3, true)] {
+            artifacts.unresponsive.note(peer, artifacts.clock.monotonic_ms());
+            assert_eq!(Priority::in_foreground(artifacts).is_patient(), is_patient);
+        }
     }
 
     #[test]

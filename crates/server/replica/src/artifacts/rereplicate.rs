@@ -243,7 +243,7 @@ impl Rereplication {
                 Layout::new(coding, row.total_bytes),
                 files,
                 &nodes,
-                Priority::Normal,
+                Priority::in_foreground(&self.artifacts),
             )? {
                 EncodeOutcome::Complete(receipts) => break (coding, receipts),
                 EncodeOutcome::Incomplete(refused) => nodes.retain(|node| !refused.contains(node)),
