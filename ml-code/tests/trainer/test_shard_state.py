@@ -282,3 +282,16 @@ def test_a_model_that_cannot_fit_the_memory_is_refused_with_the_numbers(tmp_path
         raftgrid.RaftgridError, match=r"uses 1\.02 GB.* 2\.00 GB more.* limit is 3\.00 GB"
     ):
         memory.check(1_000_000_000, tmp_path)
+
+
+@pytest.mark.parametrize("lifetime_s, computed", [(3600, [0, 1]), (-1, [0])])
+def test_a_trainer_asks_again_for_steps_that_have_waited(
+    workerd, monkeypatch, lifetime_s, computed
+):
+    monkeypatch.setattr(workerd_backend, "_STEPS_LIFETIME_S", lifetime_s)
+    backend = raftgrid.init()._trainer.backend
+    workerd.models.append(b"")
+    shards = [backend.next_step().shard]
+    workerd.num_shards = 1  # another trainer has taken shard 1
+    shards.append(backend.next_step().shard)
+    assert sorted(set(shards)) == computed

@@ -30,6 +30,7 @@ mod kv_leases;
 mod leases;
 pub mod limits;
 mod liveness;
+mod newcomers;
 mod outbox;
 mod rounds;
 mod scheduler;

@@ -11,7 +11,8 @@
 //! only one trainer.
 //!
 //! A shard that loses its trainer during a round waits until some trainer is idle, because that one
-//! finishes it first (list scheduling). A straggler gets a backup on an idle trainer, too.
+//! finishes it first (list scheduling). A straggler gets a backup on an idle trainer, too. A trainer
+//! that joins during a round takes waiting shards from the others (`newcomers`).
 //!
 //! An offered gradient is withdrawn when the lease of its holder ends. In a sealed round, the sum
 //! notices that.
@@ -27,6 +28,7 @@ use raftgrid_state_machine::{PLATFORM, RoundPolicy, WITHDRAWN};
 
 use crate::limits::{ASSIGNMENTS_PER_COMMAND_MAX, FIRST_ROUND_WAIT_MS, REFUSED_WAIT_MS};
 use crate::liveness::Liveness;
+use crate::newcomers;
 use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
 use crate::stop_commands::fail;
@@ -116,6 +118,7 @@ impl Shards {
             plan.next_check = [plan.next_check, stragglers.next_check].into_iter().flatten().min();
         }
         let assign = assign_shards(job, head.row.round, plan.assignments)
+            .or_else(|| plan_newcomers(view, job, &policy, trainers.clone()))
             .or_else(|| plan_third(view, job, &mut trainers))
             .or_else(|| plan_idle(view, job, trainers.clone()));
         if let Some(assign) = assign {
@@ -226,6 +229,21 @@ pub(crate) fn plan_next(
     assign_shards(job, round, assignments)
 }
 
+/// Moves shards from the queues of busy trainers to trainers that have just joined.
+fn plan_newcomers(
+    view: &View,
+    job: &JobView,
+    policy: &RoundPolicy,
+    mut trainers: Vec<Trainer<'_>>,
+) -> Option<AssignShards> {
+    let head = job.head().filter(|_| !policy.closes_early())?;
+    trainers.iter().find(|trainer| trainer.unfinished > 1)?;
+    let live = live_by_age(view, head);
+    let moves = newcomers::plan_moves(job, head, &live, &mut trainers);
+    let assign = assign_shards(job, head.row.round, moves)?;
+    Some(AssignShards { moves_waiting: true, ..assign })
+}
+
 /// Lets trainers with less work than others verify steps of the round before. Those are in the
 /// ledger, so a fast verification can't take a shard's state away from its trainer.
 fn plan_idle(view: &View, job: &JobView, mut trainers: Vec<Trainer<'_>>) -> Option<AssignShards> {
@@ -323,11 +341,18 @@ struct Owner {
 
 /// Returns the assignments that a trainer is working on, ordered by shard.
 fn live_assignments<'a>(view: &'a View, round: &'a RoundView) -> Vec<&'a ShardAssignment> {
+    let mut live = live_by_age(view, round);
+    live.sort_by_key(|assignment| assignment.shard);
+    live
+}
+
+/// Like `live_assignments`, but the oldest comes first.
+fn live_by_age<'a>(view: &'a View, round: &'a RoundView) -> Vec<&'a ShardAssignment> {
     let open =
         |assignment: &ShardAssignment| view.lease_is_open(&assignment.task_id, assignment.epoch);
     let mut held: Vec<&AssignmentRow> =
         round.assignments.values().filter(|held| !held.answered && !held.taken).collect();
-    held.sort_by_key(|held| (held.get_assignment().shard, held.place));
+    held.sort_by_key(|held| held.place);
     held.into_iter()
         .map(AssignmentRow::get_assignment)
         .filter(|assignment| open(assignment))

@@ -13,6 +13,7 @@ use raftgrid_aggregation::tensor_file::f32s;
 use raftgrid_aggregation::{
     Aggregator, Dtype, Layout, RoundRule, TensorFile, TensorSpec, TrainError, shard_seed,
 };
+use raftgrid_proto::limits::MOVED_STEP_MS_MIN;
 use raftgrid_proto::task_types;
 use raftgrid_proto::v1::{
     Combine, Command_oneof_kind as Kind, DagEdge, DagTask, JobSpec, LearningRateSchedule,
@@ -348,6 +349,13 @@ impl TrainScenario {
     /// Returns whether the round of an elastic job waits for the main shard, as an evaluation does.
     pub fn needs_main(&self, round: u64) -> bool {
         self.is_elastic && round.is_multiple_of(3)
+    }
+
+    /// Returns the time that trainers report for a step. With long steps, a trainer that joins
+    /// takes waiting shards from the others.
+    pub fn reported_step_ms(&self) -> u32 {
+        let has_waiting_shards = self.shards > self.workers;
+        if has_waiting_shards && self.seed.is_multiple_of(4) { MOVED_STEP_MS_MIN as u32 } else { 0 }
     }
 
     /// Returns the weight of a shard's contribution.

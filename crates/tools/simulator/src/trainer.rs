@@ -270,6 +270,7 @@ impl Trainer {
                 needs_main: self.scenario.needs_main(push.round),
                 shard_state_artifact: push.state_artifact.clone(),
                 replayed_rounds: push.replayed_rounds,
+                compute_ms: self.scenario.reported_step_ms(),
                 model_blake3: push.model_blake3.to_vec(),
                 ..GradientDescription::default()
             },

@@ -43,7 +43,12 @@ from .._common.limits import (
 from .._common.redaction import TASK_SECRETS
 from .._common.services import Service
 from .._generated import ml_pb2, types_pb2, workerd_pb2
-from .._generated.wire_limits import CHUNK_BYTES_MAX, MESSAGE_BYTES_MAX, MODEL_BYTES_MAX
+from .._generated.wire_limits import (
+    CHUNK_BYTES_MAX,
+    MESSAGE_BYTES_MAX,
+    MODEL_BYTES_MAX,
+    MOVED_STEP_MS_MIN,
+)
 from .._tensors.raw_gradient import RawGradient
 from .._tensors.tensor_file import Buffer, File
 from ..errors import LeaseLost, RaftgridError, ScriptRefused, TensorFileError, TransferError
@@ -81,6 +86,7 @@ _OPTIONS = [
     ("grpc.enable_http_proxy", 0),  # workerd runs on this machine
     ("grpc.enable_retries", 0),  # gRPC doesn't know which calls are safe to retry
 ]
+_STEPS_LIFETIME_S = MOVED_STEP_MS_MIN / 1000 / 4
 _FILE_KEY = "raftgrid-file"
 """Metadata with the location of a file that replaces the bytes of a stream (see `sealed_files` and
 `shared_buffer`)."""
@@ -104,6 +110,7 @@ class WorkerdBackend:
         self._parent = os.getppid()
         self._jitter = random.Random()  # retries must not change the state of the script's `random`
         self._steps: Deque[StepInfo] = deque()
+        self._steps_expire_s = 0.0
         self._offered_round: Optional[int] = None
         """The round of the last gradient, if the worker holds it."""
         self._final_version: Optional[int] = None
@@ -185,6 +192,8 @@ class WorkerdBackend:
             artifacts.put(self._client(), name, file, "checkpoint")
 
     def next_step(self) -> Optional[StepInfo]:
+        if time.monotonic() > self._steps_expire_s:
+            self._steps.clear()  # a trainer that has joined may have taken some
         while not self._steps:
             response = self._ask_for_steps(
                 NEXT_SHARDS_WAIT_MS, distrusts_state=self._distrusts_state
@@ -199,6 +208,7 @@ class WorkerdBackend:
             if response.HasField("step_after_end"):
                 return _step_info(response.step_after_end)._replace(is_after_end=True)
             self._steps.extend(_step_info(step) for step in response.steps)
+            self._steps_expire_s = time.monotonic() + _STEPS_LIFETIME_S
             if self._steps:
                 break
             if response.phase in ("JOB_FAILED", "JOB_REJECTED"):

@@ -380,3 +380,24 @@ fn a_replay_of_deadlines_gives_the_same_rows() {
     replay(&mut again, 1, &world.log);
     assert_eq!(again, world.rows);
 }
+
+#[test]
+fn a_shard_moves_only_while_it_waits_behind_another_step() {
+    let (mut world, epochs) = world(|_| ());
+    let leases = (0..3).map(|shard| lease(shard, &t(0), epochs[0], false));
+    world.ok(assign_shards(JOB, 0, leases.collect()));
+    let to_1 = |shard| {
+        Kind::assign_shards(AssignShards {
+            job_id: JOB.into(),
+            assignments: vec![lease(shard, &t(1), epochs[1], false)].into(),
+            moves_waiting: true,
+            ..AssignShards::default()
+        })
+    };
+    world.must(to_1(0), Outcome::PRECONDITION);
+    world.ok(to_1(2));
+    give(&mut world, 0, 0..1, epochs[0]);
+    world.must(to_1(1), Outcome::PRECONDITION);
+    assert_eq!(world.gradient(JOB, 0, 2, 0, epochs[0], "g0.2").outcome, Outcome::STALE);
+    assert_eq!(world.gradient(JOB, 0, 2, 1, epochs[1], "g0.2").outcome, Outcome::OK);
+}

@@ -389,3 +389,32 @@ fn a_new_leader_does_not_give_all_shards_to_the_first_node_that_it_hears() {
     world.heartbeat(heartbeat_with_leases("node-3", &[(&trainer_id(3), 1_004)]));
     assert_eq!(next_trainers(&mut world), [0, 1, 2, 3, 4, 5]);
 }
+
+/// Returns the moves in a round with these shards, whose last steps took `step_ms`.
+fn moves(step_ms: u32, shards: &[(u64, bool)]) -> Vec<(u32, u64, bool)> {
+    let mut world = waiting_for(&job(), RoundPhase::ROUND_OPEN, TRAINERS);
+    world.assigned_round(1, &round_row(ROUND, RoundPhase::ROUND_COMMITTED), Vec::new());
+    for shard in 0..TRAINERS {
+        let mut row = contribution_row(ROUND, shard as u32, 0, "node-0");
+        row.mut_description().compute_ms = step_ms;
+        world.contribution(1, &row);
+    }
+    let mut job = job();
+    job.mut_job().rounds_committed = ROUND + 1;
+    world.job(&job);
+    write_shards(&mut world, ROUND + 1, shards);
+    assigned(&run_until_assigned(&mut world, 0))
+}
+
+#[test]
+fn a_trainer_that_joins_takes_a_waiting_shard_if_steps_are_long() {
+    let without_5 = [0, 1, 2, 3, 4, 2].map(|trainer| (trainer, false));
+    assert_eq!(moves(4_000, &without_5), [(5, 5, false)]);
+    assert_eq!(moves(100, &without_5), []);
+}
+
+#[test]
+fn several_trainers_that_join_take_the_last_shards_and_leave_those_that_have_begun() {
+    let of_two = [0, 0, 0, 0, 1, 1].map(|trainer| (trainer, false));
+    assert_eq!(moves(4_000, &of_two), [(3, 2, false), (2, 3, false), (5, 4, false), (1, 5, false)]);
+}

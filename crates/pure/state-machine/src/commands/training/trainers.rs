@@ -67,6 +67,9 @@ pub(crate) fn assign_shards(machine: &mut Machine<'_>, command: &AssignShards) -
         }
     }
     for assignment in command.get_assignments() {
+        if command.moves_waiting {
+            remove_waiting(&mut kept, assignment.shard)?;
+        }
         assign_one(machine, &job_row, &round, &mut kept, assignment)?;
         if job_row.get_job().pins_shards {
             bind_process(machine, &assignment.task_id)?;
@@ -85,6 +88,22 @@ pub(crate) fn assign_shards(machine: &mut Machine<'_>, command: &AssignShards) -
         JobTable::put(machine, job_row);
     }
     Ok(machine.ok())
+}
+
+/// Takes a shard from its trainer. That must still work on an earlier step, so nothing is lost.
+fn remove_waiting(assignments: &mut Vec<AssignmentRow>, shard: u32) -> Result<(), Fault> {
+    let not_waiting = || precondition(format!("shard {shard} doesn't wait for a trainer"));
+    let at = assignments.iter().position(|held| is_working_on(held, shard));
+    let at = at.ok_or_else(not_waiting)?;
+    let task_id = &assignments[at].get_assignment().task_id;
+    let is_earlier_step = |held: &AssignmentRow| {
+        held.get_assignment().task_id == *task_id && !held.answered && !held.taken
+    };
+    if !assignments[..at].iter().any(is_earlier_step) {
+        return Err(not_waiting());
+    }
+    assignments.remove(at);
+    Ok(())
 }
 
 /// Records that the process of a trainer has its pinned shard.
