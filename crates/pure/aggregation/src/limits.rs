@@ -22,7 +22,7 @@ pub const CHECK_WINDOW_BYTES: usize = 1024 * 1024;
 /// Number of slices of a model, unless they would have more than `SLICE_ELEMENTS_MAX` elements, or
 /// less than a block of quantized values. Each slice costs two calls for each worker, and the calls
 /// for a small one take longer than its bytes.
-pub const SLICES_MIN: usize = 16;
+pub const SLICES_MIN: usize = 8;
 /// Number of elements in a slice of a large model.
 pub const SLICE_ELEMENTS_MAX: usize = 128 * 1024;
 /// Bytes of slices that a machine requests ahead. They fill 1 Gbit/s at a round trip of 50 ms.
