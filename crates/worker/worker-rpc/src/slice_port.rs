@@ -38,7 +38,7 @@ impl SliceService {
         to_call: fn(Req) -> SliceCall,
     ) {
         let holder = token_of(&ctx).and_then(|token| self.table.holder(token));
-        let holder = holder.ok_or_else(unknown_token);
+        let holder = holder.inspect(|it| self.keepers.note_slice(it)).ok_or_else(unknown_token);
         let others = self.others.clone();
         let serve = move |holder: Arc<Holder>, request| {
             let (sender, answer) = oneshot::channel();

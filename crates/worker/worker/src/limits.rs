@@ -160,6 +160,8 @@ const _: () = assert!(POLL_PROMPT_MS < POLL_PAUSE_MS);
 pub const STATE_FILES_MAX: usize = 32;
 /// Pause after a failed upload of a state, and between two looks at its attempt, in milliseconds.
 pub const STATE_POLL_MS: u64 = 250;
+/// How long after a call for a slice the sync may still need the worker's link, in milliseconds.
+pub const SLICE_QUIET_MS: u64 = 150;
 /// How long the worker holds states that aren't stored after their attempt has ended, in
 /// milliseconds. The next trainer must start within this time.
 pub const STATE_LINGER_MS: u64 = 10 * 60 * 1_000;

@@ -12,7 +12,7 @@ use slog::{Logger, warn};
 use super::file::StateFile;
 use super::queue::{Queue, State, Upload};
 use crate::control_plane::{ControlPlane, ControlPlaneError};
-use crate::limits::{STATE_LINGER_MS, STATE_POLL_MS};
+use crate::limits::{SLICE_QUIET_MS, STATE_LINGER_MS, STATE_POLL_MS};
 use crate::random::random_token;
 use crate::table::TaskContext;
 
@@ -23,7 +23,17 @@ struct Shared {
     queue: Queue,
     /// Uploads slow down during the sync of this round.
     syncing_round: Option<u64>,
+    /// Other workers may fetch sums from this one after its own sync has ended.
+    serves_slices_until: Option<Instant>,
     is_dismissed: bool,
+}
+
+impl Shared {
+    /// Returns until when an upload leaves the link to the sync. That is never after `deadline`.
+    fn yields_until(&self, deadline: Instant) -> Option<Instant> {
+        let until = self.syncing_round.map(|_| deadline).or(self.serves_slices_until);
+        until.map(|until| until.min(deadline))
+    }
 }
 
 pub struct Keeper {
@@ -81,6 +91,12 @@ impl Keeper {
         self.changed.notify_all();
     }
 
+    /// Call it when the attempt serves a slice.
+    pub(super) fn note_slice(&self) {
+        let quiet = Duration::from_millis(SLICE_QUIET_MS);
+        self.shared.lock().serves_slices_until = Some(Instant::now() + quiet);
+    }
+
     /// Ends the sync if the trainer needs no new model for a step of this round.
     pub fn note_step(&self, round: u64) {
         if self.shared.lock().syncing_round == Some(round) {
@@ -95,6 +111,7 @@ impl Keeper {
         request: &AwaitStateRequest,
         timeout: Duration,
     ) -> Result<Option<String>, ControlPlaneError> {
+        self.shared.lock().serves_slices_until = None;
         self.end_sync();
         let deadline = Instant::now() + timeout;
         let shard = request.shard;
@@ -196,6 +213,7 @@ impl Keeper {
     }
 
     fn upload(&self, state: &State) -> Result<String, ControlPlaneError> {
+        self.yield_to_sync();
         let is_wanted = || self.is_wanted(state);
         let mut body = state.file.reader_while(&is_wanted);
         let job_id = &self.task.job_id;
@@ -207,9 +225,12 @@ impl Keeper {
     }
 
     fn yield_to_sync(&self) {
-        let pause = Duration::from_millis(STATE_CHUNK_PAUSE_MS);
-        let is_syncing = |it: &mut Shared| it.syncing_round.is_some() && !self.task.is_fenced();
-        self.changed.wait_while_for(&mut self.shared.lock(), is_syncing, pause);
+        let deadline = Instant::now() + Duration::from_millis(STATE_CHUNK_PAUSE_MS);
+        let must_wait = |until: &Instant| Instant::now() < *until && !self.task.is_fenced();
+        let mut shared = self.shared.lock();
+        while let Some(until) = shared.yields_until(deadline).filter(must_wait) {
+            self.changed.wait_until(&mut shared, until);
+        }
     }
 
     fn retry<T>(
@@ -224,5 +245,24 @@ impl Keeper {
                 result => return result,
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_upload_yields_during_the_own_sync_and_while_others_fetch_slices() {
+        let now = Instant::now();
+        let [soon, deadline, later] = [1, 2, 3].map(|seconds| now + Duration::from_secs(seconds));
+        let yields_until = |syncing_round, serves_slices_until| {
+            Shared { syncing_round, serves_slices_until, ..Shared::default() }
+                .yields_until(deadline)
+        };
+        assert_eq!(yields_until(None, None), None);
+        assert_eq!(yields_until(Some(3), Some(soon)), Some(deadline));
+        assert_eq!(yields_until(None, Some(soon)), Some(soon));
+        assert_eq!(yields_until(None, Some(later)), Some(deadline));
     }
 }

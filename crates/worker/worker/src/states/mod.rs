@@ -17,6 +17,7 @@ pub use file::StateFile;
 pub use keeper::Keeper;
 
 use crate::control_plane::{ControlPlane, control_plane_of};
+use crate::holder::Holder;
 use crate::table::TaskContext;
 
 /// The keepers of all attempts with states, also of those that have just ended.
@@ -61,6 +62,15 @@ impl Keepers {
                 && other.job_created_at_ms == task.job_created_at_ms
         };
         self.all.lock().iter().find(|keeper| is_wanted(&keeper.task)).cloned()
+    }
+
+    /// Slows the uploads of the attempt with this holder, which serves a slice.
+    pub fn note_slice(&self, holder: &Arc<Holder>) {
+        let all = self.all.lock();
+        let has_holder = |keeper: &&Arc<Keeper>| {
+            keeper.task.holder.as_ref().is_some_and(|own| Arc::ptr_eq(own, holder))
+        };
+        all.iter().filter(has_holder).for_each(|keeper| keeper.note_slice());
     }
 
     /// Returns the keeper to which the token of a slice port belongs.
