@@ -11,8 +11,8 @@
 //! only one trainer.
 //!
 //! A shard that loses its trainer during a round waits until some trainer is idle, because that one
-//! finishes it first (list scheduling). A straggler gets a backup on an idle trainer, too. A trainer
-//! that joins during a round takes waiting shards from the others (`newcomers`).
+//! finishes it first (list scheduling). A straggler gets a backup on an idle trainer, too. A
+//! trainer that joins during a round takes waiting shards from the others (`newcomers`).
 //!
 //! An offered gradient is withdrawn when the lease of its holder ends. In a sealed round, the sum
 //! notices that.

@@ -77,7 +77,7 @@ pub const MODEL_BYTES_MAX: u64 = 8 + TENSOR_HEADER_BYTES_MAX + TENSOR_BYTES_MAX;
 pub const SCALE_BLOCK_ELEMENTS: usize = 256;
 /// A trainer replays at most this many rounds to restore the state of a shard.
 pub const REPLAYED_ROUNDS_MAX: u32 = 16;
-/// A shard can leave the queue of its trainer if its steps take at least this long, in milliseconds.
+/// A shard can leave the queue of its trainer if its steps take this many milliseconds or more.
 /// A trainer asks for its queue again after a fraction of this time.
 pub const MOVED_STEP_MS_MIN: u64 = 1_000;
 /// A gradient waits for the upload of a shard's state of up to this size, in bytes.

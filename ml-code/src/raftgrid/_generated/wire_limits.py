@@ -99,7 +99,7 @@ REPLAYED_ROUNDS_MAX = 16
 """A trainer replays at most this many rounds to restore the state of a shard."""
 
 MOVED_STEP_MS_MIN = 1_000
-"""A shard can leave the queue of its trainer if its steps take at least this long, in milliseconds.
+"""A shard can leave the queue of its trainer if its steps take this many milliseconds or more.
 A trainer asks for its queue again after a fraction of this time."""
 
 SMALL_STATE_BYTES_MAX = 1 << 20

@@ -260,7 +260,7 @@ impl Basis<'_> {
 }
 
 impl Draft {
-    /// The manifest alone doesn't tell: a single file has no folder, and enters it after its upload.
+    /// A single file has no folder, and enters the manifest only after its upload.
     fn is_empty(&self) -> bool {
         self.manifest.entries.is_empty() && self.wanted.is_empty()
     }
