@@ -1,5 +1,6 @@
 """A replica and a worker on a data directory that may be older than they are."""
 
+import fcntl
 import subprocess
 import sys
 
@@ -53,9 +54,13 @@ class OneReplica(DevCluster):
         return self._processes[-1]
 
     def __enter__(self):
+        # Tests that run in parallel would have the same addresses.
+        self._lock = open(__file__, "rb")
+        fcntl.flock(self._lock, fcntl.LOCK_EX)
         return self
 
     def __exit__(self, *_):
         for process in self._processes:
             process.kill()
             process.wait()
+        self._lock.close()
