@@ -21,7 +21,7 @@ pub(crate) fn plan_moves(
 ) -> Vec<ShardAssignment> {
     let mut newcomers: Vec<_> = trainers.iter_mut().filter(|it| is_newcomer(head, it)).collect();
     let mut moves = Vec::new();
-    // A trainer computes the shards that it got last at the end.
+    // The shard that would begin last moves first.
     for (shard, steps_before) in waiting_shards(live).into_iter().rev() {
         if !has_long_steps(job, shard) || head.submitted.contains_key(&shard) {
             continue;

@@ -307,21 +307,21 @@ class WorkerdBackend:
 
     def keep_state(self, name: StateId, state: Snapshot) -> None:
         self._stored_here.pop(name.shard, None)
-        if not self._hand_over(name, state, is_final=False):
+        if not self._give_to_worker(name, state, is_final=False):
             artifact = self.put_state(state, name.shard)
             self._name_state(name, artifact, is_final=False)
             self._stored_here[name.shard] = artifact
 
     def keep_final_state(self, name: StateId, state: Optional[Snapshot]) -> None:
         if state is not None:
-            is_kept = self._hand_over(name, state, is_final=True)
+            is_kept = self._give_to_worker(name, state, is_final=True)
             self._final_stored_here = "" if is_kept else self.put_state(state, name.shard)
         if self._final_stored_here:
             self._name_state(name, self._final_stored_here, is_final=True)
         elif state is None:
-            self._hand_over(name, Snapshot([]), is_final=True)
+            self._give_to_worker(name, Snapshot([]), is_final=True)
 
-    def _hand_over(self, name: StateId, state: Snapshot, is_final: bool) -> bool:
+    def _give_to_worker(self, name: StateId, state: Snapshot, is_final: bool) -> bool:
         """Returns False if the worker can't keep the state."""
 
         def send(parts: Iterable[Union[Snapshot, Location]]) -> None:

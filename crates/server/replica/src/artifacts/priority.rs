@@ -1,7 +1,7 @@
 //! Decides how the fragments of an artifact behave on a slow or busy link.
 //!
-//! Those of a shard's state give way to the sums of its job (decision 0069). A state can have 24
-//! times the bytes of an update. All trainers wait for the update, and nobody for the state.
+//! The fragments of a shard's state give way to the sums of its job (decision 0069). A state can be
+//! 24 times as large as an update, and the trainers usually wait only for the update.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,9 +20,9 @@ use crate::log::views::Views;
 pub(crate) enum Priority {
     /// A peer that stalls is soon replaced by another one.
     Normal,
-    /// They wait long for a slow peer.
+    /// The sender waits long for a slow peer.
     Patient,
-    /// They are patient, and almost stop while a round of this job is summed.
+    /// The sender is patient, and almost stops while a round of this job is summed.
     Background { job_id: String, views: Arc<dyn Views>, clock: Arc<dyn Clock> },
 }
 

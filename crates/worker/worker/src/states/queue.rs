@@ -28,7 +28,7 @@ pub(super) struct State {
     pub(super) upload: Upload,
     /// It is from behind the script's loop. Only a script with more epochs starts from it.
     pub(super) is_final: bool,
-    /// The cluster has its bytes, but the ledger doesn't name them after this round yet.
+    /// Set after its upload. A final state that moves to a later round keeps it.
     pub(super) artifact: Option<String>,
     is_common: bool,
 }

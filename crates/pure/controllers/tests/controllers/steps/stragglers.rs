@@ -390,7 +390,8 @@ fn a_new_leader_does_not_give_all_shards_to_the_first_node_that_it_hears() {
     assert_eq!(next_trainers(&mut world), [0, 1, 2, 3, 4, 5]);
 }
 
-/// Returns the moves in a round with these shards, whose last steps took `step_ms`.
+/// Opens a round with these shards, and returns the moves that the leader proposes. Each step of
+/// the round before took `step_ms`.
 fn moves(step_ms: u32, shards: &[(u64, bool)]) -> Vec<(u32, u64, bool)> {
     let mut world = waiting_for(&job(), RoundPhase::ROUND_OPEN, TRAINERS);
     world.assigned_round(1, &round_row(ROUND, RoundPhase::ROUND_COMMITTED), Vec::new());

@@ -90,7 +90,8 @@ pub(crate) fn assign_shards(machine: &mut Machine<'_>, command: &AssignShards) -
     Ok(machine.ok())
 }
 
-/// Takes a shard from its trainer. That must still work on an earlier step, so nothing is lost.
+/// Takes a shard from its trainer. The trainer must still work on an earlier step, so it loses no
+/// work.
 fn remove_waiting(assignments: &mut Vec<AssignmentRow>, shard: u32) -> Result<(), Fault> {
     let not_waiting = || precondition(format!("shard {shard} doesn't wait for a trainer"));
     let at = assignments.iter().position(|held| is_working_on(held, shard));
