@@ -14,8 +14,8 @@ pub struct Config {
     pub lease_ttl_ms: u64,
     /// How long a new leader expires no leases. Twice the TTL.
     pub election_grace_ms: u64,
-    /// How long a cancelled task may stay in STOPPING before the leader marks it FAILED
-    /// (cancelled).
+    /// How long a cancelled task may stay in STOPPING before the leader no longer renews its
+    /// lease.
     pub cancel_grace_ms: u64,
     /// Retry delay after the first failure. It doubles with each further failure.
     pub backoff_ms: u64,

@@ -22,7 +22,6 @@ use raftgrid_state_machine::{Change, Rows, RowsError, Table};
 use crate::archives::Archives;
 use crate::artifact_expiry::ArtifactExpiry;
 use crate::backlog::Backlog;
-use crate::cancel::Cancel;
 use crate::clock::ClusterClock;
 use crate::config::Config;
 use crate::deadlines;
@@ -41,6 +40,7 @@ use crate::scheduler::Scheduler;
 use crate::schedules::Schedules;
 use crate::shards::Shards;
 use crate::step_context::StepContext;
+use crate::time_limits::TimeLimits;
 use crate::types::{Action, Input, Millis, Outage};
 use crate::view::{Touched, View, number};
 use crate::{arrays, jobs};
@@ -67,7 +67,7 @@ struct Controllers {
     liveness: Liveness,
     leases: Leases,
     scheduler: Scheduler,
-    cancel: Cancel,
+    time_limits: TimeLimits,
     shards: Shards,
     archives: Archives,
     deadlocks: Deadlocks,
@@ -87,7 +87,7 @@ impl Control {
                 liveness: Liveness::new(now + config.election_grace_ms),
                 leases: Leases::default(),
                 scheduler: Scheduler::default(),
-                cancel: Cancel::default(),
+                time_limits: TimeLimits::default(),
                 shards: Shards::default(),
                 archives: Archives::default(),
                 deadlocks: Deadlocks::default(),
@@ -190,7 +190,7 @@ impl Control {
             Touched::Task(task) => {
                 controllers.leases.on_task(&self.view, task);
                 controllers.scheduler.on_task(&self.view, task);
-                controllers.cancel.on_task(&self.config, &self.view, task);
+                controllers.time_limits.on_task(&self.view, task);
                 self.outbox.touch(&Subject::Task(task));
             }
             Touched::Node(node_id) => {
@@ -340,7 +340,7 @@ impl Controllers {
             outbox,
         );
         self.liveness.update_nodes(context, outbox);
-        self.cancel.step(context, &self.liveness, jitter, outbox);
+        self.time_limits.step(context, jitter, outbox);
         let drains_wake = drains::step(context, outbox);
         jobs::step(context, outbox);
         arrays::step(context, outbox);
@@ -369,7 +369,7 @@ impl Controllers {
             self.deadlocks.next_wake(),
             self.liveness.next_wake(context.config),
             self.leases.next_wake(),
-            self.cancel.next_wake(context),
+            self.time_limits.next_wake(),
             self.rounds.next_wake(),
             self.scheduler.next_wake(context),
             self.artifact_expiry.next_wake(context),

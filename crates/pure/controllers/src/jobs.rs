@@ -59,9 +59,9 @@ fn cancel_tasks(
 ) {
     for (task, row) in view.tasks_of_job(job) {
         let subject = Subject::Task(task);
-        // The `cancel` controller handles tasks in STOPPING.
+        // A task in STOPPING ends with its report or with its lease.
         if row.get_task().phase != Phase::PHASE_STOPPING && ends(row) && outbox.is_free(&subject) {
-            outbox.put(subject, cancel(row, reason, false));
+            outbox.put(subject, cancel(row, reason));
         }
     }
 }

@@ -3,7 +3,8 @@
 //!
 //! A quorum-confirmed heartbeat renews a lease (`liveness` calls `renew`). The new deadline counts
 //! from the arrival of the heartbeat. The start of the attempt also renews the lease, because a
-//! worker without a free slot may start a task long after its assignment.
+//! worker without a free slot may start a task long after its assignment. The lease of a
+//! task is no longer renewed if its stop is overdue (`stops`).
 //!
 //! Leases that a new leader finds get the election grace. A new lease gets its TTL from the first
 //! step that sees it. So do all leases after the leader itself was stopped, for example on a laptop
@@ -13,12 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_proto::v1::{Command_oneof_kind, ExpireLease, JobPhase, Phase, TaskRow, TaskStatus};
 
-use crate::config::Config;
 use crate::jitter::Jitter;
 use crate::limits::RETRY_PAUSE_MS;
 use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
 use crate::stop_commands::fail;
+use crate::stops;
 use crate::suspects;
 use crate::timers::Timers;
 use crate::types::{Heartbeat, HeartbeatAnswer, Millis};
@@ -100,13 +101,12 @@ impl Leases {
         arrived: Millis,
         answer: &mut HeartbeatAnswer,
     ) {
-        let config = context.config;
         let view = context.view;
         let legacy_agent =
             heartbeat.boot_nonce == 0 && heartbeat.incarnation == 0 && heartbeat.held.is_empty();
         if legacy_agent {
             for task in view.leases_of_node(&heartbeat.node_id) {
-                self.extend(config, outbox, task, arrived);
+                self.extend(context, outbox, task, arrived);
             }
             return;
         }
@@ -116,10 +116,13 @@ impl Leases {
                 Some((task, row)) if row.open_epoch == *epoch => {
                     if row.get_task().assigned_node_id != heartbeat.node_id {
                         answer.revoked.push(pair);
-                    } else if !self.extend(config, outbox, task, arrived) {
+                        continue;
+                    }
+                    if row.get_task().phase == Phase::PHASE_STOPPING {
+                        answer.stopping.push(pair.clone());
+                    }
+                    if !self.extend(context, outbox, task, arrived) {
                         answer.not_renewed.push(pair);
-                    } else if row.get_task().phase == Phase::PHASE_STOPPING {
-                        answer.stopping.push(pair);
                     }
                 }
                 // An epoch is a log position. A higher one than any position folded here belongs to
@@ -130,15 +133,28 @@ impl Leases {
         }
     }
 
-    /// Returns `false` if an expiry is in flight. The leader must then not promise the renewal.
-    fn extend(&mut self, config: &Config, outbox: &Outbox, task: u64, arrived: Millis) -> bool {
+    /// Returns `false` if the task's stop is overdue, or an expiry is in flight. The leader must
+    /// then not promise the renewal.
+    fn extend(
+        &mut self,
+        context: &StepContext<'_>,
+        outbox: &Outbox,
+        task: u64,
+        arrived: Millis,
+    ) -> bool {
+        if context.view.tasks.get(&task).is_some_and(|row| stops::is_overdue(context, row)) {
+            if raftgrid_base::mutant::on("overdue_stop_ends_at_once") {
+                self.deadlines.set(task, arrived);
+            }
+            return false;
+        }
         if self.expiring.contains(&task) {
             if outbox.is_busy(&Subject::Task(task)) {
                 return false;
             }
             self.expiring.remove(&task);
         }
-        self.extend_until(task, arrived + config.lease_ttl_ms);
+        self.extend_until(task, arrived + context.config.lease_ttl_ms);
         true
     }
 

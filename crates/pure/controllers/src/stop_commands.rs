@@ -2,12 +2,11 @@
 
 use raftgrid_proto::v1::{CancelTask, Command_oneof_kind, FailJob, JobPhase, TaskRow};
 
-/// Builds a CancelTask. `confirmed` ends the task at once, without waiting for its worker.
-pub(crate) fn cancel(row: &TaskRow, reason: &str, confirmed: bool) -> Command_oneof_kind {
+/// Builds a CancelTask.
+pub(crate) fn cancel(row: &TaskRow, reason: &str) -> Command_oneof_kind {
     Command_oneof_kind::cancel_task(CancelTask {
         task_id: row.get_task().task_id.clone(),
         reason: reason.to_owned(),
-        confirmed,
         ..CancelTask::default()
     })
 }

@@ -151,5 +151,4 @@ fn is_ignored_by_mutant(command: &Command) -> bool {
     (command.has_expire_lease()
         && (mutant::on("expiry_of_any_lease") || mutant::on("expiry_after_start")))
         || (command.has_delete_artifact() && mutant::on("expiry_after_commit"))
-        || (command.has_cancel_task() && mutant::on("confirmation_after_report"))
 }

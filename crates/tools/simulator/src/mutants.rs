@@ -54,8 +54,8 @@ pub const MUTANTS: &[Mutant] = &[
     ),
     mutant("expiry_after_commit", "the expiry of an upload deletes the artifact after its commit"),
     mutant(
-        "confirmation_after_report",
-        "the leader's confirmation of a stop cancels a task that is queued again",
+        "overdue_stop_ends_at_once",
+        "the leader ends an overdue stop while the worker's last renewal is valid",
     ),
     mutant("no_generations", "a late heartbeat of a dead worker replaces the living one"),
     mutant("gang_in_part", "a gang is placed in part"),

@@ -129,8 +129,8 @@ const CASES: &[TestCase] = &[
         add_faults: |plan, rng| plan.focus_on(Focus::Races, rng),
     },
     TestCase {
-        holds: "a task that is stopped to run again is not cancelled",
-        mutant: "confirmation_after_report",
+        holds: "a task whose stop is overdue does not run beside its next attempt",
+        mutant: "overdue_stop_ends_at_once",
         nodes: 1,
         add_faults: |plan, rng| plan.focus_on(Focus::Races, rng),
     },

@@ -115,7 +115,7 @@ impl Training {
     fn cancel(&mut self) {
         self.world
             .ok(Kind::cancel_job(CancelJob { job_id: self.name.into(), ..Default::default() }));
-        self.world.ok(cancel(&trainer(self.name, 0), true));
+        self.world.cancel_and_expire(&trainer(self.name, 0));
     }
 
     fn delete(&mut self, sequence: u64) {

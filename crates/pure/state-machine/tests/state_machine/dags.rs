@@ -335,7 +335,7 @@ fn an_unneeded_step_does_not_complete_a_resumed_pipeline() {
         task("train", &[("prepare", WHEN_COMPLETED)]),
     ];
     world.ok(submit_job(dag("d", steps)));
-    world.ok(cancel("d/alarm", false));
+    world.ok(cancel("d/alarm"));
     world.end("d/prepare", COMPLETED);
     world.end("d/train", FAILED);
     let resume = ResumeJob { job_id: "d".into(), ..ResumeJob::default() };

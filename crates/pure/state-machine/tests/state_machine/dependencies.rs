@@ -164,7 +164,7 @@ fn a_blocked_task_is_suspended_resumed_cancelled_and_retried_like_others() {
         "it still waits"
     );
     world.ok(suspend("c"));
-    world.ok(cancel("d", false));
+    world.ok(cancel("d"));
     world.end("a", COMPLETED);
     assert_eq!(world.task("b").phase, Phase::PHASE_QUEUED);
     assert_eq!(
@@ -183,7 +183,7 @@ fn a_suspended_task_ends_if_its_condition_cannot_become_true() {
     world.submit("a");
     world.ok(submit_after("b", &[("a", WHEN_COMPLETED)]));
     world.ok(suspend("b"));
-    world.ok(cancel("a", false));
+    world.ok(cancel("a"));
     assert_eq!(world.task("b").phase, Phase::PHASE_DEPENDENCY_FAILED);
     world.must(resume("b"), Outcome::PRECONDITION);
     // A user can retry it anyway.

@@ -66,7 +66,7 @@ fn a_faulty_node_stays_known_after_going_back_with_a_change() {
     compute(&mut world, &epochs, 0, [(0, "a"), (1, "b"), (2, "b")]);
     world.ok(Kind::cancel_job(CancelJob { job_id: JOB.into(), ..CancelJob::default() }));
     for at in 0..3 {
-        world.ok(cancel(&trainer(JOB, at), true));
+        world.cancel_and_expire(&trainer(JOB, at));
     }
     let mut resume = ResumeJob { job_id: JOB.into(), ..ResumeJob::default() };
     resume.mut_changes().from_round = 1;

@@ -231,7 +231,7 @@ fn a_submitter_cannot_change_an_object_that_another_group_has_taken() {
     let cancel_job = Kind::cancel_job(CancelJob { job_id: "j".into(), ..CancelJob::default() });
     let remove =
         Kind::remove_artifact(RemoveArtifact { artifact: "f".into(), ..RemoveArtifact::default() });
-    for kind in [cancel("t", false), cancel_job, trigger(), remove] {
+    for kind in [cancel("t"), cancel_job, trigger(), remove] {
         let command = raftgrid_state_machine::command_for(ANNA, "", kind);
         world.must_send(Command { confined: true, ..command.clone() }, OTHER_GROUP);
         world.must_send(command, Outcome::OK);

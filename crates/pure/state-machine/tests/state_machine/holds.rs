@@ -32,7 +32,7 @@ fn a_waiting_task_is_suspended_at_once_and_resumed_into_the_queue() {
 
 #[test]
 fn a_running_task_is_suspended_when_its_lease_ends() {
-    for how in ["reported", "expired", "given back", "the grace is over"] {
+    for how in ["reported", "expired", "given back"] {
         let mut world = world();
         let epoch = world.running("t", |_| ());
         world.ok(suspend("t"));
@@ -41,10 +41,7 @@ fn a_running_task_is_suspended_when_its_lease_ends() {
         match how {
             "reported" => world.ok(report("t", epoch, TaskStatus::FAILED, |_| ())),
             "expired" => world.ok(expire("t", epoch)),
-            "given back" => {
-                world.ok(report("t", epoch, TaskStatus::FAILED, |r| r.infrastructure = true))
-            }
-            _ => world.ok(cancel("t", true)),
+            _ => world.ok(report("t", epoch, TaskStatus::FAILED, |r| r.infrastructure = true)),
         };
         assert_eq!(state(&world, "t"), (TaskStatus::PENDING, Phase::PHASE_SUSPENDED), "{how}");
         let row = world.row("t");
@@ -105,7 +102,7 @@ fn a_cancel_overrides_a_suspension() {
     let mut world = world();
     let epoch = world.running("t", |_| ());
     world.ok(suspend("t"));
-    world.ok(cancel("t", false));
+    world.ok(cancel("t"));
     for kind in [suspend("t"), resume("t"), requeue("t")] {
         world.must(kind, Outcome::PRECONDITION);
     }
@@ -114,7 +111,7 @@ fn a_cancel_overrides_a_suspension() {
     // A suspended task has no process, so it is cancelled at once.
     world.submit("u");
     world.ok(suspend("u"));
-    world.ok(cancel("u", false));
+    world.ok(cancel("u"));
     assert_eq!(state(&world, "u"), (TaskStatus::FAILED, Phase::PHASE_CANCELLED));
 }
 

@@ -69,7 +69,7 @@ fn other_jobs_have_one_task_and_end_with_it() {
     }
     let mut world = World::with_nodes();
     world.ok(submit_job(one_task("j", "python")));
-    world.ok(cancel("j", false));
+    world.ok(cancel("j"));
     assert_eq!(world.job("j").phase, JobPhase::JOB_CANCELLED);
 }
 
@@ -381,7 +381,7 @@ fn cancel_and_fail_end_a_job_once() {
     world.must(cancel_job("digits"), Outcome::EXISTING);
     world.must(fail_job("digits", JobPhase::JOB_FAILED), Outcome::PRECONDITION);
     assert_eq!(world.task("digits/trainer-1").phase, Phase::PHASE_STOPPING);
-    world.ok(cancel("digits/trainer-1", true));
+    world.cancel_and_expire("digits/trainer-1");
     assert_eq!(world.job("digits").phase, JobPhase::JOB_CANCELLED);
 
     world.ok(submit_job(train_spec("other")));

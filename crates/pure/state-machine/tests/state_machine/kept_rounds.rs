@@ -51,7 +51,7 @@ fn begin_training(world: &mut World, job: &str) -> u64 {
 
 fn cancel_job(world: &mut World, job: &str) {
     world.ok(Kind::cancel_job(CancelJob { job_id: job.into(), ..CancelJob::default() }));
-    world.ok(cancel(&trainer(job, 0), true));
+    world.cancel_and_expire(&trainer(job, 0));
 }
 
 fn delete_jobs(world: &mut World, job_sequences: &[u64]) {

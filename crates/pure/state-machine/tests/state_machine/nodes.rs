@@ -22,7 +22,7 @@ fn a_new_process_of_a_node_ends_its_leases() {
     assert_eq!(first.outcome, Outcome::EXISTING);
     let epoch = world.running("t", |_| ());
     world.running("stopping", |_| ());
-    world.ok(cancel("stopping", false));
+    world.ok(cancel("stopping"));
     assert_eq!(world.register("node-a", 1).number, first.number);
     assert_eq!(world.row("t").open_epoch, epoch, "the same process keeps its leases");
     let second = world.register("node-a", 2);

@@ -60,7 +60,7 @@ fn trainers_keep_their_version_after_a_resumption_and_a_rewind() {
     push(&mut world, "2");
     for from_round in [0, 2] {
         world.ok(Kind::cancel_job(CancelJob { job_id: "job".into(), ..CancelJob::default() }));
-        world.run(cancel(&trainer("job", 0), true));
+        world.cancel_and_expire(&trainer("job", 0));
         let changes = Some(JobChanges { from_round, ..JobChanges::default() }).into();
         world.ok(Kind::resume_job(ResumeJob {
             job_id: "job".into(),

@@ -177,7 +177,7 @@ fn only_a_distant_replay_pauses_the_job_and_a_resume_accepts_it() {
     let resume = Kind::resume_job(ResumeJob { job_id: JOB.into(), ..ResumeJob::default() });
     training.world.must(resume.clone(), Outcome::PRECONDITION);
     for shard in 0..2 {
-        training.world.ok(cancel(&trainer(JOB, shard), true));
+        training.world.cancel_and_expire(&trainer(JOB, shard));
     }
     training.world.ok(resume);
     training.epochs[1] = training.world.assign(&trainer(JOB, 1), NODES[0]);
@@ -227,7 +227,7 @@ fn only_an_elastic_loop_scales_and_only_up_to_its_shards() {
     world.must(scale(3), Outcome::INVALID);
     world.ok(scale(1));
     world.must(scale(2), Outcome::PRECONDITION);
-    world.ok(cancel(&trainer(JOB, 1), true));
+    world.cancel_and_expire(&trainer(JOB, 1));
     assert_eq!(world.job(JOB).phase, JobPhase::JOB_RUNNING);
     world.ok(scale(2));
     assert_eq!(world.task(&trainer(JOB, 1)).phase, Phase::PHASE_QUEUED);

@@ -33,7 +33,8 @@ fn place(world: &mut World, name: &str, members: impl Iterator<Item = u32>) -> u
 
 /// The worker confirms that the process has ended.
 fn gone(world: &mut World, id: &str) {
-    world.ok(cancel(id, true));
+    let epoch = world.row(id).open_epoch;
+    world.ok(report(id, epoch, TaskStatus::FAILED, |_| ()));
 }
 
 #[test]
@@ -140,8 +141,8 @@ fn assign_checks_the_quota_of_the_queue() {
         );
     }
     world.must(delete_queue("q"), Outcome::PRECONDITION);
-    world.ok(cancel("a", false));
-    world.ok(cancel("b", false));
+    world.ok(cancel("a"));
+    world.ok(cancel("b"));
     world.ok(delete_queue("q"));
     world.must(delete_queue("q"), Outcome::NOT_FOUND);
 }

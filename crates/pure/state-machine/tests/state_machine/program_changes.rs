@@ -14,7 +14,7 @@ fn cancelled(replayed_rounds: u32) -> World {
     commit.mut_description().replayed_rounds = replayed_rounds;
     world.ok(Kind::commit_gradient(commit));
     world.ok(Kind::cancel_job(CancelJob { job_id: "job".into(), ..CancelJob::default() }));
-    world.ok(cancel(&trainer("job", 0), true));
+    world.cancel_and_expire(&trainer("job", 0));
     world
 }
 
@@ -69,7 +69,7 @@ fn the_state_of_an_offer_does_not_count_because_the_offer_will_be_withdrawn() {
     world.ok(Kind::commit_model(model));
     world.must(offer(1, 0), Outcome::OFFERED);
     world.ok(Kind::cancel_job(CancelJob { job_id: "job".into(), ..CancelJob::default() }));
-    world.ok(cancel(&trainer("job", 0), true));
+    world.cancel_and_expire(&trainer("job", 0));
     world.must(resume_with(new_arguments), Outcome::PRECONDITION);
     world.ok(resume_with(|_| ()));
 }

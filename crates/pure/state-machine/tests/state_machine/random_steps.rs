@@ -14,6 +14,7 @@ pub(crate) enum Step {
     Start(u8, u8),
     Report(u8, u8, u8),
     Expire(u8, u8),
+    /// The task, and whether its lease expires at once.
     Cancel(u8, bool),
     Retry(u8),
     Hold(u8, u8),
@@ -246,7 +247,11 @@ impl Runner {
                 })]
             }
             Step::Expire(t, e) => vec![expire(&task(*t), self.epoch(&task(*t), *e))],
-            Step::Cancel(t, confirmed) => vec![cancel(&format!("t{}", t % 3), *confirmed)],
+            Step::Cancel(t, expires) => {
+                let id = format!("t{}", t % 3);
+                let expiry = expires.then(|| expire(&id, self.epoch(&id, 1)));
+                std::iter::once(cancel(&id)).chain(expiry).collect()
+            }
             Step::Retry(t) => vec![retry(&task(*t))],
             Step::Hold(t, how) => vec![match how {
                 0..=2 => suspend(&task(*t)),

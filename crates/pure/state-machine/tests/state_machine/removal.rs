@@ -220,7 +220,7 @@ fn a_deleted_task_waits_for_nothing_any_more() {
     let mut world = World::with_nodes();
     world.ok(submit("a", |_| ()));
     world.ok(submit_after("b", &[("a", Condition::WHEN_ENDED)]));
-    world.ok(cancel("b", false));
+    world.ok(cancel("b"));
     let b = world.row("b").sequence;
     assert_eq!(world.ok(delete_ended(vec![], vec![b])).number, 1);
     world.end("a", TaskStatus::COMPLETED);
@@ -514,7 +514,7 @@ fn the_inputs_of_jobs_tasks_and_schedules_cannot_be_removed() {
     for (submission, user, end) in [
         (submit_job(job_of_type("j", "python", data)), "job j", cancel_job.clone()),
         (submit_job(dag), "job j", cancel_job),
-        (task, "task t", cancel("t", false)),
+        (task, "task t", cancel("t")),
         (put_schedule(job_of_type("", "python", data)), "schedule s", without_inputs),
     ] {
         let mut world = World::with_nodes();

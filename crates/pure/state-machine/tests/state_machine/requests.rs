@@ -27,10 +27,10 @@ fn a_retried_request_gets_the_first_reply_and_must_be_the_same() {
 fn refusals_are_saved_too() {
     let mut world = World::new();
     let id = uuid(world.now_ms, 1);
-    assert_eq!(world.run_as("ann", &id, cancel("t", false)).outcome, Outcome::NOT_FOUND);
+    assert_eq!(world.run_as("ann", &id, cancel("t")).outcome, Outcome::NOT_FOUND);
     world.submit("t");
     assert_eq!(
-        world.run_as("ann", &id, cancel("t", false)).outcome,
+        world.run_as("ann", &id, cancel("t")).outcome,
         Outcome::NOT_FOUND,
         "the first answer again"
     );

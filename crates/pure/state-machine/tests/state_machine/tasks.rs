@@ -209,7 +209,7 @@ fn only_the_open_lease_can_change_a_task() {
         start("x", 1),
         expire("x", 1),
         report("x", 1, TaskStatus::FAILED, |_| ()),
-        cancel("x", true),
+        cancel("x"),
         retry("x"),
     ] {
         world.must(kind, Outcome::NOT_FOUND);
@@ -378,7 +378,7 @@ fn a_task_is_not_retried_after_its_deadline() {
     let mut world = World::with_nodes();
     world.ok(submit("t", |spec| spec.deadline_unix_ms = deadline));
     world.now_ms = deadline;
-    world.ok(cancel("t", false));
+    world.ok(cancel("t"));
     assert_eq!(world.task("t").phase, Phase::PHASE_DEADLINE, "cancelled because it was too late");
 }
 
@@ -386,17 +386,17 @@ fn a_task_is_not_retried_after_its_deadline() {
 fn a_running_task_is_stopped_before_it_is_cancelled() {
     let mut world = World::with_nodes();
     world.submit("waiting");
-    world.ok(cancel("waiting", false));
+    world.ok(cancel("waiting"));
     assert_eq!(
         (world.task("waiting").status, world.task("waiting").phase),
         (TaskStatus::FAILED, Phase::PHASE_CANCELLED)
     );
     assert_eq!(world.task("waiting").failure_reason, "by request");
-    world.must(cancel("waiting", false), Outcome::EXISTING);
+    world.must(cancel("waiting"), Outcome::EXISTING);
 
     world.submit("assigned");
     let epoch = world.assign("assigned", "node-a");
-    world.ok(cancel("assigned", false));
+    world.ok(cancel("assigned"));
     assert_eq!(
         (world.task("assigned").status, world.task("assigned").phase),
         (TaskStatus::RUNNING, Phase::PHASE_STOPPING)
@@ -406,26 +406,26 @@ fn a_running_task_is_stopped_before_it_is_cancelled() {
         epoch,
         "the lease stays open until the process is gone"
     );
-    world.must(cancel("assigned", false), Outcome::EXISTING);
-    world.ok(cancel("assigned", true));
+    world.must(cancel("assigned"), Outcome::EXISTING);
+    world.ok(expire("assigned", epoch));
     assert_eq!(
         (world.task("assigned").status, world.task("assigned").phase),
         (TaskStatus::FAILED, Phase::PHASE_CANCELLED)
     );
 
     let epoch = world.running("reports", |_| ());
-    world.ok(cancel("reports", false));
+    world.ok(cancel("reports"));
     world.ok(report("reports", epoch, TaskStatus::FAILED, |r| r.exit_code = 143));
     assert_eq!(world.task("reports").phase, Phase::PHASE_CANCELLED, "the worker's report confirms");
     assert_eq!(world.task("reports").failure_reason, "by request");
     let epoch = world.running("lost", |_| ());
-    world.ok(cancel("lost", false));
+    world.ok(cancel("lost"));
     world.ok(expire("lost", epoch));
     assert_eq!(world.task("lost").phase, Phase::PHASE_CANCELLED, "so does the end of the lease");
     let epoch = world.running("faster", |_| ());
-    world.ok(cancel("faster", false));
+    world.ok(cancel("faster"));
     world.ok(report("faster", epoch, TaskStatus::COMPLETED, |_| ()));
-    world.must(cancel("faster", false), Outcome::PRECONDITION);
+    world.must(cancel("faster"), Outcome::PRECONDITION);
     assert_eq!(world.node("node-a").active_tasks, 0);
 }
 

@@ -82,7 +82,7 @@ fn the_timeline_has_stops_and_ends_without_an_attempt() {
         ("suspended", 1, "node-a", "suspended")
     );
     world.now_ms += 2_000;
-    world.ok(cancel("t", false));
+    world.ok(cancel("t"));
     let (_, what, attempt, ..) = timeline(&world, "t").pop().expect("events");
     assert_eq!((what.as_str(), attempt), ("cancelled", 0));
 }

@@ -111,7 +111,7 @@ fn a_pipeline_is_resumed_only_when_its_trainers_have_stopped() {
     world.ok(Kind::cancel_job(CancelJob { job_id: "pipe".into(), ..CancelJob::default() }));
     let resume = Kind::resume_job(ResumeJob { job_id: "pipe".into(), ..ResumeJob::default() });
     world.must(resume.clone(), Outcome::PRECONDITION);
-    world.ok(cancel(&trainer(FIT, 0), true));
+    world.cancel_and_expire(&trainer(FIT, 0));
     world.ok(resume);
     assert_eq!((world.job(FIT).phase, world.job(FIT).rounds_committed), (JobPhase::JOB_RUNNING, 1));
 }
@@ -173,10 +173,10 @@ fn a_training_fails_after_its_time_limit() {
     world.whole_round("job", 0, epochs[0]);
     let task_id = trainer("job", 0);
     world.ok(Kind::cancel_task(CancelTask {
-        task_id,
-        confirmed: true,
+        task_id: task_id.clone(),
         timed_out: true,
         ..CancelTask::default()
     }));
+    world.ok(expire(&task_id, epochs[0]));
     assert_eq!(world.job("job").phase, JobPhase::JOB_FAILED);
 }

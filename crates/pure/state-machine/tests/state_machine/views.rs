@@ -136,7 +136,7 @@ fn scans_and_single_reads_give_the_same_page() {
     }
     // Tasks that are far apart, tasks that are close together, and the last one.
     for i in [0, 7, 30, 31, 32, 33, total - 1] {
-        world.ok(cancel(&format!("t{i}"), false));
+        world.ok(cancel(&format!("t{i}")));
     }
     for status in [TaskStatus::FAILED, TaskStatus::PENDING] {
         let filter = views::TaskFilter { status: Some(status), ..views::TaskFilter::default() };

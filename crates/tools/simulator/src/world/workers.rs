@@ -35,11 +35,8 @@ impl World {
     ///
     /// A worker that can't renew a lease must end the process before the lease ends. Workers that
     /// are paused, or that were paused until just now, are exempt: they can't act in time, and
-    /// their processes' results are ignored. So are runs in which the leader doesn't wait for a
-    /// stop as long as a worker may take.
+    /// their processes' results are ignored.
     fn check_processes(&mut self, number: usize) {
-        let leader_waits =
-            self.plan.cancel_grace_ms >= raftgrid_controllers::Config::local().cancel_grace_ms;
         let Some(worker) = self.workers.get_mut(number) else { return };
         let launched: Vec<LeaseId> = std::mem::take(&mut worker.launched);
         let thawed: Vec<LeaseId> = std::mem::take(&mut worker.thawed);
@@ -57,7 +54,7 @@ impl World {
                 .iter()
                 .filter(is_active)
                 .find_map(|other| Some((other.number, other.other_lease_of_task(&lease)?)));
-            if let Some((other, old)) = duplicate.filter(|_| leader_waits) {
+            if let Some((other, old)) = duplicate {
                 let task = &lease.task_id;
                 let epoch = lease.epoch;
                 let before = old.epoch;

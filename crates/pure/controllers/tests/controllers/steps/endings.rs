@@ -40,23 +40,23 @@ fn renewed(world: &mut World, now: u64) -> Vec<Action> {
 }
 
 #[test]
-fn the_leader_confirms_a_cancel_after_its_grace() {
+fn an_overdue_stop_ends_only_when_its_last_renewal_has_run_out() {
     let mut world = World::settled();
     world.live_node("node-0");
     let mut row = running(1, "node-0", 1_000);
     row.mut_task().phase = Phase::PHASE_STOPPING;
     row.stop_requested_ms = cluster(&world);
     world.task(row);
-    let begun = world.now;
-    let grace = Config::local().cancel_grace_ms;
-    for at in (begun..begun + grace).step_by(250) {
-        assert_eq!(cancels(&renewed(&mut world, at)), vec![]);
+    let overdue_at = world.now + Config::local().cancel_grace_ms;
+    let expires_at = overdue_at - 250 + Config::local().lease_ttl_ms;
+    let lease = vec![("task-1".to_owned(), 1_000)];
+    for at in (world.now..expires_at).step_by(250) {
+        assert_eq!(expired(&world.at(at)), vec![], "at {at}");
+        let answer = world.heartbeat(heartbeat_with_leases("node-0", &[("task-1", 1_000)]));
+        assert_eq!(answer.stopping, lease, "at {at}");
+        assert_eq!(answer.not_renewed == lease, at >= overdue_at, "at {at}");
     }
-    let [cancel] = &cancels(&renewed(&mut world, begun + grace))[..] else { panic!("one cancel") };
-    assert!(
-        cancel.confirmed && cancel.task_id == "task-1" && cancel.reason.is_empty(),
-        "{cancel:?}"
-    );
+    assert_eq!(expired(&renewed(&mut world, expires_at)), lease);
 }
 
 #[test]
@@ -71,7 +71,8 @@ fn a_task_that_stores_its_outputs_outlives_its_grace_and_its_time_limit() {
         task.pending_reason = "stores its outputs".to_owned();
         world.task(row);
         for at in (world.now..world.now + 2 * Config::local().cancel_grace_ms).step_by(250) {
-            assert_eq!(cancels(&renewed(&mut world, at)), vec![]);
+            let actions = renewed(&mut world, at);
+            assert_eq!((cancels(&actions), expired(&actions)), (vec![], vec![]));
         }
     }
 }
@@ -101,19 +102,14 @@ fn tasks_end_by_deadline_queue_ttl_run_timeout_and_start_timeout() {
     assert_eq!(decisions(&world.step(vec![])), vec![]);
     world.now += 1_000;
     let actions = world.step(vec![]);
-    let ended: Vec<_> = cancels(&actions)
-        .into_iter()
-        .map(|cancel| (cancel.task_id, cancel.reason, cancel.confirmed))
-        .collect();
+    let ended: Vec<_> =
+        cancels(&actions).into_iter().map(|cancel| (cancel.task_id, cancel.reason)).collect();
     let expected = [
-        ("task-1", "deadline passed", true),
-        ("task-2", "queue_ttl passed", true),
-        ("task-3", "run_timeout passed", false),
+        ("task-1", "deadline passed"),
+        ("task-2", "queue_ttl passed"),
+        ("task-3", "run_timeout passed"),
     ];
-    assert_eq!(
-        ended,
-        expected.map(|(task, why, confirmed)| (task.to_owned(), why.to_owned(), confirmed))
-    );
+    assert_eq!(ended, expected.map(|(task, why)| (task.to_owned(), why.to_owned())));
     assert_eq!(expired(&actions), vec![("task-4".to_owned(), 1_001)]);
 }
 

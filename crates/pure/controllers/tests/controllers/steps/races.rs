@@ -224,24 +224,28 @@ fn an_expiry_deletes_no_bundle_that_got_a_name() {
 }
 
 #[test]
-fn a_late_confirmation_of_a_stop_cancels_no_task() {
+fn the_late_expiry_of_a_stop_cancels_no_task() {
     for (stop, phase) in [(requeue(), Phase::PHASE_QUEUED), (suspend(), Phase::PHASE_SUSPENDED)] {
         let mut leader = Leader::new();
         let epoch = leader.running(|_| ());
         leader.ok(stop);
-        let confirmation = leader.decide(Config::local().cancel_grace_ms, Command::has_cancel_task);
-        leader.race(confirmation, vec![failure("t", epoch)]);
+        leader.step(0);
+        leader.is_node_alive = false;
+        let expiry = leader.decide(Config::local().lease_ttl_ms, Command::has_expire_lease);
+        leader.race(expiry, vec![failure("t", epoch)]);
         assert_eq!(leader.phase(), phase);
     }
 }
 
 #[test]
-fn a_late_confirmation_of_a_stop_does_not_end_the_stop_of_the_next_attempt() {
+fn the_late_expiry_of_a_stop_does_not_end_the_stop_of_the_next_attempt() {
     let mut leader = Leader::new();
     let epoch = leader.running(|_| ());
     leader.ok(requeue());
-    let confirmation = leader.decide(Config::local().cancel_grace_ms, Command::has_cancel_task);
-    leader.race(confirmation, vec![failure("t", epoch), assign("t"), requeue()]);
+    leader.step(0);
+    leader.is_node_alive = false;
+    let expiry = leader.decide(Config::local().lease_ttl_ms, Command::has_expire_lease);
+    leader.race(expiry, vec![failure("t", epoch), assign("t"), requeue()]);
 }
 
 #[test]

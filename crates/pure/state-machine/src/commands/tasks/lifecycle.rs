@@ -363,7 +363,7 @@ fn cancelled(machine: &mut Machine<'_>, row: TaskRow, reason: &str) -> Result<Ta
 }
 
 /// Cancels a task that hasn't ended. If it may have a process, it is STOPPING until the worker
-/// confirms the end, or the time for that has passed.
+/// reports, or the lease expires.
 pub(crate) fn stop(
     machine: &mut Machine<'_>,
     row: TaskRow,

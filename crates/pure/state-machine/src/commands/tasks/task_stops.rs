@@ -7,7 +7,7 @@ use raftgrid_proto::v1::{
 };
 
 use super::launch::{NewTask, create};
-use super::lifecycle::{stop, stopped};
+use super::lifecycle::stop;
 use crate::commands::access::{group_quotas, groups};
 use crate::commands::lookup;
 use crate::error::Handled;
@@ -18,10 +18,8 @@ use crate::read;
 use crate::reply::{precondition, refuse};
 use crate::tables::{TaskTable, is_over};
 
-/// Cancels a task. If it may have a process, it is STOPPING until a second command with `confirmed`
-/// says that the process has ended.
-///
-/// `confirmed` also ends a stop for another purpose. Then the task becomes what it was stopped for.
+/// Cancels a task. If it may have a process, it is STOPPING until its worker reports, or its
+/// lease expires.
 pub(crate) fn cancel(machine: &mut Machine<'_>, command: &CancelTask) -> Handled {
     let task_id = &command.task_id;
     let mut row = lookup::task(machine, task_id)?;
@@ -37,15 +35,11 @@ pub(crate) fn cancel(machine: &mut Machine<'_>, command: &CancelTask) -> Handled
     }
     let cancelling =
         task.phase == Phase::PHASE_STOPPING && row.stop_for == StopFor::STOP_FOR_CANCEL;
-    if cancelling && !command.confirmed {
+    if cancelling {
         return Ok(CommandReply { id: task_id.clone(), ..machine.existing(task.revision) });
     }
     row.timed_out |= command.timed_out;
-    if command.confirmed {
-        stopped(machine, row, &command.reason)?;
-    } else {
-        stop(machine, row, &command.reason)?;
-    }
+    stop(machine, row, &command.reason)?;
     Ok(CommandReply { id: task_id.clone(), ..machine.ok() })
 }
 

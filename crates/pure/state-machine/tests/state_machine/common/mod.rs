@@ -120,6 +120,15 @@ impl World {
         self.must(kind, Outcome::OK)
     }
 
+    /// Ends a task as if its worker never reported the stop.
+    pub fn cancel_and_expire(&mut self, id: &str) {
+        self.run(cancel(id));
+        let epoch = self.row(id).open_epoch;
+        if epoch != 0 {
+            self.ok(expire(id, epoch));
+        }
+    }
+
     pub fn task(&self, id: &str) -> Task {
         views::get_task(&self.rows, id)
             .expect("memory does not fail")
@@ -367,10 +376,9 @@ pub fn expire(task_id: &str, epoch: u64) -> Kind {
     Kind::expire_lease(ExpireLease { task_id: task_id.into(), epoch, ..ExpireLease::default() })
 }
 
-pub fn cancel(task_id: &str, confirmed: bool) -> Kind {
+pub fn cancel(task_id: &str) -> Kind {
     Kind::cancel_task(CancelTask {
         task_id: task_id.into(),
-        confirmed,
         reason: "by request".into(),
         ..CancelTask::default()
     })

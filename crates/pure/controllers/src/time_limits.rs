@@ -1,27 +1,14 @@
-//! Ends cancelled tasks that do not stop in time, and tasks that exceed a timeout or deadline.
-//! Proposes CancelTask and ExpireLease.
-//!
-//! The worker normally ends a task in STOPPING. If it has not done so within `cancel_grace_ms` and
-//! its own grace period, the leader confirms the cancel itself. The worker's lease epoch is then
-//! closed, so late reports of that attempt are refused. A task that only stores its outputs gets
-//! more time.
-//!
-//! A gang member whose node is unreachable keeps its lease until it expires. Only the expiry shows
-//! that the gang has lost a node, and did not fail by itself.
+//! Ends tasks that exceed a timeout or deadline. Proposes CancelTask and ExpireLease.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftgrid_proto::limits::STORING_MS_MAX;
 use raftgrid_proto::v1::{CancelTask, Command_oneof_kind, ExpireLease, Phase, TaskRow, TaskStatus};
 
-use crate::config::Config;
 use crate::jitter::Jitter;
-use crate::limits::{DEADLINE_CHECK_MS, RETRY_PAUSE_MS, STOP_EXTRA_MS, STOP_GRACE_MS_MAX};
-use crate::liveness::Liveness;
+use crate::limits::DEADLINE_CHECK_MS;
 use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
-use crate::stop_commands::cancel;
-use crate::timers::Timers;
+use crate::stops::is_storing;
 use crate::types::Millis;
 use crate::view::View;
 
@@ -29,9 +16,7 @@ use crate::view::View;
 pub const START_TIMEOUT_PASSED: &str = "start_timeout passed";
 
 #[derive(Debug, Default)]
-pub(crate) struct Cancel {
-    /// Cluster time at which the leader confirms the cancel of a task in STOPPING.
-    stopping: Timers<u64>,
+pub(crate) struct TimeLimits {
     /// Tasks with a timeout or deadline in their spec.
     timed: BTreeSet<u64>,
     /// For timed tasks on a node: the open lease epoch, and when this leader first saw it.
@@ -39,48 +24,25 @@ pub(crate) struct Cancel {
     next_check: Millis,
 }
 
-impl Cancel {
-    pub(crate) fn on_task(&mut self, config: &Config, view: &View, task: u64) {
-        self.stopping.clear(&task);
-        self.timed.remove(&task);
-        let Some(row) = view.tasks.get(&task) else { return };
-        if row.get_task().phase == Phase::PHASE_STOPPING {
-            let node = view.nodes.get(row.get_task().get_assigned_node_id());
-            let own_ms =
-                node.map_or(0, |node| node.get_node().stop_grace_ms.min(STOP_GRACE_MS_MAX));
-            let grace_ms =
-                config.cancel_grace_ms.max(if own_ms == 0 { 0 } else { own_ms + STOP_EXTRA_MS });
-            self.stopping.set(
-                task,
-                row.stop_requested_ms + grace_ms + if is_storing(row) { STORING_MS_MAX } else { 0 },
-            );
-        } else if is_timed(row) {
+impl TimeLimits {
+    pub(crate) fn on_task(&mut self, view: &View, task: u64) {
+        let is_stopping = |row: &TaskRow| row.get_task().phase == Phase::PHASE_STOPPING;
+        if view.tasks.get(&task).is_some_and(|row| is_timed(row) && !is_stopping(row)) {
             self.timed.insert(task);
+        } else {
+            self.timed.remove(&task);
         }
     }
 
     pub(crate) fn step(
         &mut self,
         context: &StepContext<'_>,
-        liveness: &Liveness,
         jitter: &mut Jitter,
         outbox: &mut Outbox,
     ) {
         let now = context.now;
         let view = context.view;
         let cluster_ms = context.cluster_ms();
-        for task in self.stopping.pop_due(cluster_ms) {
-            let Some(row) = view.tasks.get(&task) else { continue };
-            // Retry until the row shows that the task ended.
-            self.stopping.set(task, cluster_ms + RETRY_PAUSE_MS);
-            let expires = row.gang.is_some()
-                && !liveness.is_reachable(context, &row.get_task().assigned_node_id);
-            let subject = Subject::Task(task);
-            if !expires && outbox.is_free(&subject) {
-                // An empty reason keeps the reason given with the cancel request.
-                outbox.put(subject, cancel(row, "", true));
-            }
-        }
         if self.timed.is_empty() || now < self.next_check {
             return;
         }
@@ -104,16 +66,9 @@ impl Cancel {
         }
     }
 
-    pub(crate) fn next_wake(&self, context: &StepContext<'_>) -> Option<Millis> {
-        let stopping = self.stopping.next().map(|at| context.local(at));
-        let check = (!self.timed.is_empty()).then_some(self.next_check);
-        [stopping, check].into_iter().flatten().min()
+    pub(crate) fn next_wake(&self) -> Option<Millis> {
+        (!self.timed.is_empty()).then_some(self.next_check)
     }
-}
-
-/// Whether the worker has said that the task's processes have ended.
-fn is_storing(row: &TaskRow) -> bool {
-    !row.get_task().pending_reason.is_empty()
 }
 
 fn is_timed(row: &TaskRow) -> bool {
@@ -137,7 +92,6 @@ impl End {
             End::Cancel(reason) => Command_oneof_kind::cancel_task(CancelTask {
                 task_id: row.get_task().task_id.clone(),
                 reason: (*reason).to_owned(),
-                confirmed: row.open_epoch == 0,
                 timed_out: true,
                 ..CancelTask::default()
             }),
