@@ -319,32 +319,34 @@ class WorkerdBackend:
         if self._final_stored_here:
             self._name_state(name, self._final_stored_here, is_final=True)
         elif state is None:
-            self._give_to_worker(name, Snapshot([]), is_final=True)
+            # Only the worker has the bytes, so this process can't store them in its place.
+            self._call("KeepState", partial(self._send_state, name, Snapshot([]), is_final=True))
 
     def _give_to_worker(self, name: StateId, state: Snapshot, is_final: bool) -> bool:
         """Returns False if the worker can't keep the state."""
-
-        def send(parts: Iterable[Union[Snapshot, Location]]) -> None:
-            messages = _state_messages(name, len(state), is_final, parts)
-            timeout = _stream_timeout(len(state))
-            self._task.KeepState(messages, timeout=timeout, metadata=self._metadata)
-
-        def lend_or_copy() -> None:
-            try:
-                send(state.parts())
-            except grpc.RpcError as error:
-                if not _is_file_not_readable(error):
-                    raise
-                send([state])
-
         try:
-            self._call("KeepState", lend_or_copy)
+            self._call("KeepState", partial(self._send_state, name, state, is_final))
         except LeaseLost:
             raise
         except RaftgridError as error:  # as when the worker's disk is full
             _log.warning("this step waits for the upload of its state: %s", error)
             return False
         return True
+
+    def _send_state(self, name: StateId, state: Snapshot, is_final: bool) -> None:
+        """Lends the state's files to the worker, or copies them if it can't open them."""
+
+        def send(parts: Iterable[Union[Snapshot, Location]]) -> None:
+            messages = _state_messages(name, len(state), is_final, parts)
+            timeout = _stream_timeout(len(state))
+            self._task.KeepState(messages, timeout=timeout, metadata=self._metadata)
+
+        try:
+            send(state.parts())
+        except grpc.RpcError as error:
+            if not _is_file_not_readable(error):
+                raise
+            send([state])
 
     def _name_state(self, name: StateId, artifact: str, is_final: bool) -> None:
         if name.digest:
