@@ -1,5 +1,8 @@
 //! Implements `SnapshotFiles` for the real store.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use raftgrid_base::BoxError;
 use raftgrid_raft_driver::{Index, Snapshot, Term};
 use raftgrid_store::{Disk, SnapshotReader, SnapshotStore, Staging};
@@ -9,18 +12,24 @@ use crate::snapshots::{SnapshotFile, SnapshotFiles, SnapshotSink, SnapshotSource
 /// The snapshots of a store, for the transport and the service.
 pub struct StoredSnapshots<D: Disk> {
     store: SnapshotStore<D>,
+    bytes_read: Arc<AtomicU64>,
 }
 
 impl<D: Disk> StoredSnapshots<D> {
     pub fn new(store: SnapshotStore<D>) -> Self {
-        Self { store }
+        Self { store, bytes_read: Arc::default() }
+    }
+
+    /// Returns the bytes of all snapshots that were read for sending.
+    pub fn bytes_read(&self) -> u64 {
+        self.bytes_read.load(Ordering::Relaxed)
     }
 }
 
 impl<D: Disk + Send + Sync + 'static> SnapshotFiles for StoredSnapshots<D> {
     fn open(&self, name: &str) -> Result<Box<dyn SnapshotSource>, BoxError> {
         let reader = self.store.open(name)?;
-        Ok(Box::new(Outbound { reader }))
+        Ok(Box::new(Outbound { reader, bytes_read: self.bytes_read.clone() }))
     }
 
     fn begin(&self, index: Index, term: Term) -> Result<Box<dyn SnapshotSink>, BoxError> {
@@ -31,6 +40,7 @@ impl<D: Disk + Send + Sync + 'static> SnapshotFiles for StoredSnapshots<D> {
 
 struct Outbound<D: Disk> {
     reader: SnapshotReader<D>,
+    bytes_read: Arc<AtomicU64>,
 }
 
 impl<D: Disk + Send + Sync> SnapshotSource for Outbound<D> {
@@ -40,7 +50,9 @@ impl<D: Disk + Send + Sync> SnapshotSource for Outbound<D> {
     }
 
     fn read(&mut self, file: &str, offset: u64, length: usize) -> Result<Vec<u8>, BoxError> {
-        Ok(self.reader.read(file, offset, length)?)
+        let data = self.reader.read(file, offset, length)?;
+        self.bytes_read.fetch_add(data.len() as u64, Ordering::Relaxed);
+        Ok(data)
     }
 }
 

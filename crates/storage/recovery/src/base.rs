@@ -1,8 +1,6 @@
-//! The id and the first position of a new cluster.
+//! The id and the members of a new cluster.
 
-use raftgrid_raft_driver::{ConfState, Index};
-
-use crate::limits::{BASE_EPOCH_UNIX_S, BASE_GAP, BASE_INDEX_MAX, BASE_STEP_PER_SECOND};
+use raftgrid_raft_driver::ConfState;
 
 /// Returns the id of a cluster that continues another one. It contains the original id, and differs
 /// each time.
@@ -10,39 +8,6 @@ pub fn new_cluster_id(bootstrap_id: &str, nonce: u128) -> String {
     format!("{bootstrap_id}+{:016x}", (nonce >> 64) as u64 ^ nonce as u64)
 }
 
-/// Returns the index at which the log of a new cluster starts, if its state comes from index
-/// `last`. The distance to `last` is large, because the lost replicas may have continued. It also
-/// grows with the time, because two clusters made from the same state must not assign the same
-/// positions. Returns `None` if no positions are left.
-pub fn next_base_index(last: Index, unix_s: u64) -> Option<Index> {
-    let later = unix_s.saturating_sub(BASE_EPOCH_UNIX_S).checked_mul(BASE_STEP_PER_SECOND)?;
-    let index = last.checked_add(BASE_GAP)?.checked_add(later)?;
-    (index <= BASE_INDEX_MAX).then_some(index)
-}
-
 pub(crate) fn conf_with_voters(voters: &[u64]) -> ConfState {
     ConfState { voters: voters.to_vec(), ..ConfState::default() }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn bases_of_one_state_never_meet_and_positions_are_never_used_up_by_them() {
-        let now = BASE_EPOCH_UNIX_S + 40_000_000;
-        let first = next_base_index(1_000, now).unwrap();
-        assert!(first > 1_000 + BASE_GAP);
-        // Made an hour later from the same state: above everything that the first cluster can have
-        // written by then.
-        let second = next_base_index(1_000, now + 3_600).unwrap();
-        assert_eq!(second - first, 3_600 * BASE_STEP_PER_SECOND);
-        assert_eq!(
-            next_base_index(1_000, 0),
-            Some(1_000 + BASE_GAP),
-            "a clock before 2026 still leaves the gap"
-        );
-        assert_eq!(next_base_index(BASE_INDEX_MAX, now), None);
-        assert_ne!(new_cluster_id("a", 1), new_cluster_id("a", 2));
-    }
 }

@@ -8,11 +8,10 @@
 
 pub mod backup;
 mod base;
-pub mod limits;
 mod recover;
 mod replay;
 mod restore;
 
-pub use base::{new_cluster_id, next_base_index};
+pub use base::new_cluster_id;
 pub use recover::{CommittedArtifact, Recovered, Recovery, recover};
 pub use restore::{Restoration, RestoreFile, Restored, Settle, restore};

@@ -13,13 +13,10 @@ use raftgrid_raft_driver::{
     ConfState, EntryKind, Index, LogReader, LogStore, NodeId, SnapshotMeta, Term, pack::unpack,
 };
 use raftgrid_state_machine::{Rows, force_new_cluster::close_members, views};
-use raftgrid_store::{BootMode, Booted, Disk, Draft, Identity, Store, StoreError};
+use raftgrid_store::{BootMode, Booted, Disk, Draft, Identity, Store, StoreError, next_base_index};
 
-use crate::base::{conf_with_voters, new_cluster_id, next_base_index};
+use crate::base::{conf_with_voters, new_cluster_id};
 use crate::replay::apply_entry;
-
-/// Most bytes of entries to read at once.
-const READ_BYTES_MAX: u64 = 4 << 20;
 
 /// Settings of a recovery.
 #[derive(Clone, Copy, Debug)]
@@ -181,7 +178,7 @@ fn tail<D: Disk>(
         let lists = [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next];
         tail.nodes = lists.into_iter().flatten().copied().collect();
     }
-    each_entry(booted, applied, last, |entry| {
+    booted.each_entry(applied, last, |entry| {
         // A change that is committed but not applied is skipped as well. It is not counted, because
         // it was not lost.
         tail.changes_dropped +=
@@ -236,7 +233,7 @@ fn replay<D: Disk>(
     last: Index,
 ) -> Result<(), StoreError> {
     let from = draft.applied().0;
-    each_entry(booted, from, last, |entry| {
+    booted.each_entry(from, last, |entry| {
         if entry.kind != EntryKind::Normal {
             return Ok(());
         }
@@ -246,24 +243,4 @@ fn replay<D: Disk>(
         })?;
         apply_entry(draft, entry.index, &payloads)
     })
-}
-
-fn each_entry<D: Disk>(
-    booted: &Booted<D>,
-    after: Index,
-    last: Index,
-    mut visit: impl FnMut(&raftgrid_raft_driver::Entry) -> Result<(), StoreError>,
-) -> Result<(), StoreError> {
-    let reader = booted.log.reader();
-    let mut next = after + 1;
-    while next <= last {
-        let entries = reader.entries(next, last + 1, READ_BYTES_MAX).map_err(|error| {
-            StoreError::Broken { action: "read the log", cause: error.to_string() }
-        })?;
-        for entry in &entries {
-            visit(entry)?;
-            next = entry.index + 1;
-        }
-    }
-    Ok(())
 }

@@ -12,9 +12,11 @@ use raftgrid_raft_driver::{Index, NodeId, SnapshotMeta, Term};
 use raftgrid_state_machine::force_new_cluster::end_leases;
 use raftgrid_state_machine::{Change, Rows, RowsError, views};
 use raftgrid_store::limits::CHUNK_BYTES_MAX;
-use raftgrid_store::{BootMode, Disk, Draft, Identity, Store, StoreError, is_plain_name};
+use raftgrid_store::{
+    BootMode, Disk, Draft, Identity, Store, StoreError, is_plain_name, next_base_index,
+};
 
-use crate::base::{conf_with_voters, next_base_index};
+use crate::base::conf_with_voters;
 use crate::replay::apply_entry;
 
 pub struct RestoreFile<'a> {

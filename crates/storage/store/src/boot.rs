@@ -14,7 +14,8 @@ use std::path::Path;
 
 use raftgrid_base::{BoxError, mutant};
 use raftgrid_raft_driver::{
-    ConfState, DurableWatermark, HardState, InitialState, NodeId, SnapshotMeta,
+    ConfState, DurableWatermark, Entry, HardState, Index, InitialState, LogReader, LogStore,
+    NodeId, SnapshotMeta,
 };
 use uuid::Uuid;
 
@@ -24,7 +25,7 @@ use crate::durable_watermark::{self, WatermarkFile};
 use crate::error::StoreError;
 use crate::identity::{self, Identity};
 use crate::layout::{Layout, is_staging, parse_state, state_name};
-use crate::limits::{CLUSTER_ID_BYTES_MAX, MEMBERS_MAX};
+use crate::limits::{CLUSTER_ID_BYTES_MAX, MEMBERS_MAX, REPLAY_BYTES_MAX};
 use crate::log::records::Base;
 use crate::log::{self, RaftLog, Window};
 use crate::peer_stores::PeerStores;
@@ -131,6 +132,27 @@ impl<D: Disk> Booted<D> {
     pub fn is_superseded(&self) -> bool {
         let known = self.peer_stores.store_of(self.identity.node_id);
         known.is_some_and(|known| known != *self.identity.store_uuid.as_bytes())
+    }
+
+    /// Visits the entries of the log from `after + 1` to `last`. For tools that replay it offline.
+    pub fn each_entry(
+        &self,
+        after: Index,
+        last: Index,
+        mut visit: impl FnMut(&Entry) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        let reader = self.log.reader();
+        let mut next = after + 1;
+        while next <= last {
+            let entries = reader.entries(next, last + 1, REPLAY_BYTES_MAX).map_err(|error| {
+                StoreError::Broken { action: "read the log", cause: error.to_string() }
+            })?;
+            for entry in &entries {
+                visit(entry)?;
+                next = entry.index + 1;
+            }
+        }
+        Ok(())
     }
 }
 

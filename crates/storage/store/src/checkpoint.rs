@@ -50,6 +50,11 @@ impl<D: Disk> Checkpointer<D> {
         made
     }
 
+    /// Copies the current tables to `dir`, which must not exist. It blocks, too.
+    pub fn copy_to(&self, dir: &Path) -> Result<(), StoreError> {
+        Ok(self.current.db().checkpoint(dir)?)
+    }
+
     fn fill(&self, db: &Arc<D::State>, making: &Path, nonce: u128) -> Result<Snapshot, StoreError> {
         let CurrentState { disk, snapshot_store, .. } = &*self.current;
         db.checkpoint(making)?;

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use raftgrid_base::rows::{Change, RowsError, StoredRows};
 use raftgrid_raft_driver::{
-    DurableWatermark, HardState, Index, LogBatch, LogStore, Snapshot, SnapshotMeta, Syncer, Term,
+    ConfState, DurableWatermark, HardState, Index, LogBatch, LogStore, Snapshot, SnapshotMeta,
+    Syncer, Term,
 };
 
 use crate::applied_state::{AppliedState, put_applied};
@@ -27,11 +28,12 @@ pub struct Draft<D: Disk> {
     /// `None` once it is closed.
     db: Option<Arc<D::State>>,
     applied: (Index, Term),
+    conf: Option<ConfState>,
     finished: bool,
 }
 
 impl<D: Disk> Draft<D> {
-    /// Copies the current tables of the store in `dir`.
+    /// Copies the current tables of `booted` into the store in `dir`.
     pub fn from_tables(booted: &Booted<D>, disk: &D, dir: &Path) -> Result<Self, StoreError> {
         let layout = &Layout::new(dir);
         let nonce = disk.nonce();
@@ -61,12 +63,23 @@ impl<D: Disk> Draft<D> {
     fn create(disk: &D, layout: &Layout, path: PathBuf, nonce: u128) -> Result<Self, StoreError> {
         let disk = disk.clone();
         let layout = layout.clone();
-        Ok(Self { disk, layout, path, nonce, db: None, applied: (0, 0), finished: false })
+        Ok(Self {
+            disk,
+            layout,
+            path,
+            nonce,
+            db: None,
+            applied: (0, 0),
+            conf: None,
+            finished: false,
+        })
     }
 
     fn open(mut self) -> Result<Self, StoreError> {
         let db = self.disk.open_state(&self.path)?;
-        self.applied = AppliedState::read(&db, &self.path)?.applied;
+        let state = AppliedState::read(&db, &self.path)?;
+        self.applied = state.applied;
+        self.conf = state.conf;
         self.db = Some(Arc::new(db));
         Ok(self)
     }
@@ -78,6 +91,11 @@ impl<D: Disk> Draft<D> {
     /// Returns the applied index and term of the tables that it was made from.
     pub fn applied(&self) -> (Index, Term) {
         self.applied
+    }
+
+    /// Returns the configuration of those tables, or `None` if they never had a snapshot.
+    pub fn conf(&self) -> Option<&ConfState> {
+        self.conf.as_ref()
     }
 
     /// Returns the data directory in which it is.

@@ -25,6 +25,7 @@
 //! trait [`Disk`]. docs/reference/storage-format.md describes the formats.
 
 mod applied_state;
+mod base_index;
 mod boot;
 mod checkpoint;
 mod codec;
@@ -45,6 +46,7 @@ mod staging;
 mod tables;
 mod view;
 
+pub use base_index::next_base_index;
 pub use boot::{BootMode, BootReport, Booted, Store};
 pub use checkpoint::Checkpointer;
 pub use disk::{Disk, DiskError, DiskErrorKind, DiskResult};

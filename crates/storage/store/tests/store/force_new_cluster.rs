@@ -12,11 +12,11 @@ use raftgrid_proto::v1::{
 };
 use raftgrid_raft_driver::pack::pack_front;
 use raftgrid_raft_driver::{Entry, EntryKind, HardState, LogBatch, LogReader, LogStore};
-use raftgrid_recovery::limits::{BASE_EPOCH_UNIX_S, BASE_GAP};
 use raftgrid_recovery::{Recovery, Restoration, RestoreFile, new_cluster_id, recover, restore};
 use raftgrid_state_machine::{
     apply, check_invariants, command, encode_batch, force_new_cluster, views,
 };
+use raftgrid_store::limits::{BASE_EPOCH_UNIX_S, BASE_GAP};
 use raftgrid_store::{BootMode, Booted, Disk, Store, StoreError};
 
 const PLENTY: i64 = 1 << 40;
