@@ -1,6 +1,5 @@
 //! Applies committed entries to the state tables, on the driver's apply thread.
 
-use std::fmt::Display;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
@@ -11,67 +10,46 @@ use raftgrid_raft_driver::{self as driver, Committed, ConfState, Index, Snapshot
 use raftgrid_store::{Disk, StateTables};
 use tokio::sync::watch;
 
-use crate::codec::{decode, encode};
+use crate::clock::Clock;
+use crate::entries::{apply_entries, or_stop};
 use crate::host::Host;
-use crate::limits::REPLY_BYTES_MAX;
 use crate::members::{self, Member};
 use crate::overlay::Overlay;
-use crate::request::Answer;
-use crate::sessions::{self, Header, Seen};
-use crate::state::State;
 use crate::state_machine::StateMachine;
+use crate::timers::Timers;
 
 /// Makes the embedder's state machine one of the driver.
 pub struct Applier<M, D: Disk> {
     tables: StateTables<D>,
     host: Arc<dyn Host>,
-    applied: watch::Sender<Index>,
+    clock: Arc<Clock>,
+    /// It rises when readers can see the rows.
+    pub(crate) applied: watch::Sender<Index>,
+    /// The cluster time before which no timer is due.
+    pub(crate) next_timer_ms: watch::Sender<u64>,
     machine: PhantomData<fn() -> M>,
 }
 
-/// Panics on an error, which ends the process: this replica could no longer have the state of the
-/// others.
-fn or_stop<T>(action: &str, result: Result<T, impl Display>) -> T {
-    result.unwrap_or_else(|cause| {
-        panic!("failed to {action}: {cause}; this replica stops, nothing acknowledged is lost")
-    })
-}
-
 impl<M: StateMachine, D: Disk> Applier<M, D> {
-    /// Also returns the applied index, which rises when readers can see the rows.
-    pub(crate) fn new(
-        tables: StateTables<D>,
-        host: Arc<dyn Host>,
-    ) -> (Self, watch::Receiver<Index>) {
-        let (applied, receiver) = watch::channel(tables.applied().0);
-        let applier = Self { tables, host, applied, machine: PhantomData };
+    pub(crate) fn new(tables: StateTables<D>, host: Arc<dyn Host>, clock: Arc<Clock>) -> Self {
+        let applied = watch::Sender::new(tables.applied().0);
+        let next_timer_ms = watch::Sender::new(u64::MAX);
+        let applier = Self { tables, host, clock, applied, next_timer_ms, machine: PhantomData };
         applier.report_members();
-        (applier, receiver)
+        applier.report_stored_timers();
+        applier
     }
 
-    fn apply_command(state: &mut State<'_, M::Value>, payload: &[u8]) -> Answer {
-        if payload == sessions::OPEN {
-            return Answer::Done(Bytes::new());
-        }
-        let (header, command) =
-            or_stop("read a command", Header::split(payload).ok_or("it has no header"));
-        match sessions::look_up(&mut state.rows, header) {
-            Seen::Forgotten => Answer::Forgotten,
-            Seen::Applied(reply) => Answer::Done(reply),
-            Seen::Never => {
-                let command = or_stop(
-                    "read a command; does this replica run an older program?",
-                    decode(command),
-                );
-                let reply = encode(&M::apply(state, command))
-                    .ok()
-                    .filter(|reply| reply.len() <= REPLY_BYTES_MAX);
-                // No value has an empty encoding, so the caller then gets `Error::Reply`.
-                let reply = reply.unwrap_or_default();
-                sessions::record(&mut state.rows, header, &reply);
-                Answer::Done(reply.into())
-            }
-        }
+    fn report_stored_timers(&self) {
+        let rows = Overlay::new(&self.tables);
+        let timers = Timers::read(&rows);
+        or_stop("read the time", rows.finish());
+        self.report_timers(timers);
+    }
+
+    fn report_timers(&self, Timers { now_ms, next_ms }: Timers) {
+        self.clock.observe(now_ms, self.host.now());
+        self.next_timer_ms.send_if_modified(|known| std::mem::replace(known, next_ms) != next_ms);
     }
 
     fn commit(&mut self, changes: &[Change], position: (Index, Term), conf: Option<&ConfState>) {
@@ -96,19 +74,10 @@ impl<M: StateMachine, D: Disk> Applier<M, D> {
 impl<M: StateMachine, D: Disk> driver::StateMachine for Applier<M, D> {
     fn apply(&mut self, entries: &[Committed]) -> Vec<Vec<Bytes>> {
         let Some(last) = entries.last() else { return Vec::new() };
-        let mut state = State::new(Overlay::new(&self.tables), 0);
-        let apply_entry = |entry: &Committed| {
-            state.index = entry.index;
-            entry
-                .payloads
-                .iter()
-                .map(|payload| Self::apply_command(&mut state, payload).encode())
-                .collect()
-        };
-        let answers = entries.iter().map(apply_entry).collect();
-        let changes = or_stop("apply a command", state.rows.finish());
-        self.commit(&changes, (last.index, last.term), None);
-        answers
+        let applied = apply_entries::<M>(&self.tables, entries);
+        self.commit(&applied.changes, (last.index, last.term), None);
+        self.report_timers(applied.timers);
+        applied.answers
     }
 
     fn apply_membership(&mut self, index: Index, term: Term, conf: &ConfState, context: &Bytes) {
@@ -134,6 +103,7 @@ impl<M: StateMachine, D: Disk> driver::StateMachine for Applier<M, D> {
     fn restore(&mut self, snapshot: &Snapshot) {
         or_stop("install a snapshot", self.tables.restore(snapshot));
         self.report_members();
+        self.report_stored_timers();
         self.applied.send_replace(snapshot.meta.index);
     }
 

@@ -5,6 +5,7 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raftgrid_base::mutant;
 use raftgrid_base::rows::RowsError;
 use raftgrid_raft_driver::{
     ChangeError, Index, InvalidMembership, MembershipChange, NodeId, RaftHandle,
@@ -12,25 +13,28 @@ use raftgrid_raft_driver::{
 use raftgrid_store::{Disk, TablesReader};
 use tokio::sync::oneshot;
 
+use crate::clock::{Clock, Stamp};
 use crate::codec::decode;
-use crate::host::Host;
+use crate::host::{Host, StoreId};
 use crate::limits::{ADDRESS_BYTES_MAX, COMMAND_BYTES_MAX};
 use crate::members::{self, Member};
 use crate::overlay::Overlay;
 use crate::request::{Answer, Request};
-use crate::sessions::{self, Header};
+use crate::sessions::Header;
 use crate::state_machine::StateMachine;
+use crate::timers::Timers;
 
 pub(crate) struct Leader<M, D: Disk> {
     pub(crate) id: NodeId,
     pub(crate) raft: RaftHandle,
     pub(crate) host: Arc<dyn Host>,
+    pub(crate) clock: Arc<Clock>,
     pub(crate) tables: TablesReader<D>,
     pub(crate) machine: PhantomData<fn() -> M>,
 }
 
 /// `Err` is an answer that ends the request early.
-type Step<T> = Result<T, Answer>;
+pub(crate) type Step<T> = Result<T, Answer>;
 
 /// Starts a call of the driver, and waits for its callback.
 async fn outcome<T: Send + 'static>(start: impl FnOnce(Box<dyn FnOnce(T) + Send>)) -> T {
@@ -55,7 +59,9 @@ impl<M: StateMachine, D: Disk> Leader<M, D> {
             Request::Propose(payload) => self.propose(from, payload).await,
             Request::OpenSession => self.open_session().await,
             Request::ReadIndex => self.read_index().await.map(Answer::number),
-            Request::Add(id, address) => self.add(id, &address).await,
+            Request::AddLearner(id, address) => self.add_learner(id, &address).await,
+            Request::AddVoter(id, address) => self.add_voter(id, &address).await,
+            Request::Progress(id) => self.progress(id).await,
             Request::Remove(id) => self.remove(id).await,
         };
         done.unwrap_or_else(|early| early)
@@ -78,16 +84,41 @@ impl<M: StateMachine, D: Disk> Leader<M, D> {
         if let Err(error) = decode::<M::Command>(command) {
             return Err(Answer::retry(format!("the leader can't read the command: {error}")));
         }
-        let done = outcome(|done| self.raft.propose(payload, done)).await.map_err(Answer::retry)?;
-        Ok(Answer::decode(done.reply))
+        Ok(self.append(&payload).await?.0)
     }
 
     async fn open_session(&self) -> Step<Answer> {
-        let done = outcome(|done| self.raft.propose(sessions::OPEN.into(), done))
-            .await
-            .map_err(Answer::retry)?;
+        let (_, position) = self.append(&[]).await?;
+        Ok(Answer::number(position))
+    }
+
+    /// Stamps a command, which may be empty, and applies it. Also returns its position in the log.
+    pub(crate) async fn append(&self, command: &[u8]) -> Step<(Answer, u64)> {
+        let payload = self.stamp().await?.with(command);
+        let done = outcome(|done| self.raft.propose(payload, done)).await.map_err(Answer::retry)?;
         // An entry has fewer than 2^16 payloads.
-        Ok(Answer::number(done.index << 16 | u64::from(done.ordinal)))
+        Ok((Answer::decode(done.reply), done.index << 16 | u64::from(done.ordinal)))
+    }
+
+    /// Returns the present cluster time.
+    pub(crate) async fn stamp(&self) -> Step<Stamp> {
+        let term = self.raft.status().term;
+        if let Some(stamp) = self.clock.stamp(term, self.host.now()) {
+            return Ok(stamp);
+        }
+        if !mutant::on("embed_clock_starts_early") {
+            self.read_index().await?;
+        }
+        self.clock.lead(term);
+        self.clock.stamp(term, self.host.now()).ok_or_else(|| Answer::retry("the term has ended"))
+    }
+
+    pub(crate) fn timers(&self) -> Step<Timers> {
+        let view = self.tables.view();
+        let rows = Overlay::new(&view);
+        let timers = Timers::read(&rows);
+        rows.finish().map_err(|error: RowsError| Answer::retry(error))?;
+        Ok(timers)
     }
 
     /// Returns when the state here has everything that was acknowledged before.
@@ -104,8 +135,8 @@ impl<M: StateMachine, D: Disk> Leader<M, D> {
         Ok(member)
     }
 
-    /// Adds a learner, and promotes it if it has caught up.
-    async fn add(&self, id: NodeId, address: &str) -> Step<Answer> {
+    /// Adds a learner, unless the replica is a member already.
+    async fn add(&self, id: NodeId, address: &str) -> Step<()> {
         let has_port = address
             .rsplit_once(':')
             .is_some_and(|(host, port)| !host.is_empty() && port.parse::<NonZeroU16>().is_ok());
@@ -132,15 +163,38 @@ impl<M: StateMachine, D: Disk> Leader<M, D> {
                 changed => changed?,
             },
         }
+        Ok(())
+    }
+
+    fn store_of(&self, id: NodeId, address: &str) -> Step<StoreId> {
+        self.host.store_of(id).ok_or_else(|| {
+            Answer::retry(format!(
+                "replica {id} doesn't answer at {address}; start it with the same cluster, \
+                 founders and security, or remove it"
+            ))
+        })
+    }
+
+    async fn add_learner(&self, id: NodeId, address: &str) -> Step<Answer> {
+        self.add(id, address).await?;
+        let status = self.raft.status();
+        if status.conf.voters.contains(&id) {
+            return refused(format!("replica {id} votes already"));
+        }
+        self.store_of(id, address)?;
+        match status.caught_up.contains(&id) {
+            true => Ok(Answer::Done(Bytes::new())),
+            false => Err(Answer::retry(format!("replica {id} hasn't caught up"))),
+        }
+    }
+
+    /// Adds a learner, and promotes it if it has caught up.
+    async fn add_voter(&self, id: NodeId, address: &str) -> Step<Answer> {
+        self.add(id, address).await?;
         if self.raft.status().conf.voters.contains(&id) {
             return Ok(Answer::Done(Bytes::new()));
         }
-        let Some(store) = self.host.store_of(id) else {
-            return Err(Answer::retry(format!(
-                "replica {id} doesn't answer at {address}; start it with the same cluster, \
-                 founders and security, or remove it"
-            )));
-        };
+        let store = self.store_of(id, address)?;
         match self
             .change(MembershipChange::Promote { node: id }, members::context(id, &store))
             .await
@@ -150,6 +204,14 @@ impl<M: StateMachine, D: Disk> Leader<M, D> {
             Err(Answer::Refused(why)) => Err(Answer::Retry(why)),
             Err(answer) => Err(answer),
         }
+    }
+
+    async fn progress(&self, id: NodeId) -> Step<Answer> {
+        self.read_index().await?;
+        let status = self.raft.status();
+        let matched = status.progress.iter().find(|(member, ..)| *member == id);
+        let matched = matched.map_or(0, |(_, index, _)| *index);
+        Ok(Answer::number(matched.wrapping_add(self.host.snapshot_progress())))
     }
 
     async fn remove(&self, id: NodeId) -> Step<Answer> {

@@ -9,12 +9,15 @@
 //! | `state_machine`, `state` | what the embedder implements, and what it works on |
 //! | `service` | the calls of the embedder, with their retries |
 //! | `leader` | what the leader does for these calls |
-//! | `applier`, `sessions`, `members` | what a committed entry does |
+//! | `applier`, `entries`, `sessions`, `members` | what a committed entry does |
+//! | `clock`, `timers`, `timekeeper` | cluster time, and what happens at a time |
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod applier;
+mod clock;
 mod codec;
+mod entries;
 mod error;
 mod host;
 mod leader;
@@ -27,10 +30,14 @@ mod sessions;
 mod state;
 mod state_machine;
 mod tables;
+mod timekeeper;
+mod timers;
 
 pub use applier::Applier;
+pub use entries::{Applied, apply_entries};
 pub use error::Error;
 pub use host::{Host, StoreId};
+pub use members::{RetireError, retire_members};
 pub use service::{LeaderObserver, Service, Settings};
 pub use state::State;
 pub use state_machine::StateMachine;

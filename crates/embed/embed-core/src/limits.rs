@@ -13,3 +13,7 @@ pub const ADDRESS_BYTES_MAX: usize = 512;
 pub const REPLIES_KEPT_MAX: u128 = 1 << 20;
 /// Pauses before the leader is asked again. A new leader is asked at once.
 pub const RETRY_BACKOFF: Backoff = Backoff { first_ms: 10, max_ms: 250 };
+/// Most timers that fire before one command. The others fire in further entries.
+pub const TIMERS_FIRED_MAX: usize = 1_000;
+/// While a timer is set, the leader records cluster time at least this often, in milliseconds.
+pub const TICK_MS_MAX: u64 = 10_000;

@@ -1,6 +1,7 @@
 //! The replicas that were added or removed. The founders have no row until they are removed.
 
 use bytes::{Buf, Bytes};
+use raftgrid_base::rows::{Change, RowsError, StoredRows};
 use raftgrid_raft_driver::{ConfState, NodeId};
 
 use crate::host::StoreId;
@@ -58,7 +59,36 @@ pub(crate) fn change(rows: &mut Overlay<'_>, old: &ConfState, new: &ConfState, m
         _ => {}
     }
     for id in ids(old).filter(|id| !new.contains(*id)) {
-        rows.set(MEMBERS, &id.to_be_bytes(), Some(Vec::new()));
-        sessions::close(rows, id);
+        retire(rows, id);
     }
+}
+
+fn retire(rows: &mut Overlay<'_>, id: NodeId) {
+    rows.set(MEMBERS, &id.to_be_bytes(), Some(Vec::new()));
+    sessions::close(rows, id);
+}
+
+/// Why the members of a state can't be replaced.
+#[derive(Debug, thiserror::Error)]
+pub enum RetireError {
+    /// The founder's id is that of an old member.
+    #[error("the old cluster had a replica {0}; choose a new id")]
+    KnownId(NodeId),
+    /// The state can't be read.
+    #[error(transparent)]
+    Storage(#[from] RowsError),
+}
+
+/// Returns the changes that remove all members, for a new cluster with one founder.
+pub fn retire_members(
+    stored: &dyn StoredRows,
+    conf: &ConfState,
+    founder: NodeId,
+) -> Result<Vec<Change>, RetireError> {
+    let mut rows = Overlay::new(stored);
+    if conf.contains(founder) || get(&rows, founder).is_some() {
+        return Err(RetireError::KnownId(founder));
+    }
+    ids(conf).for_each(|id| retire(&mut rows, id));
+    Ok(rows.finish()?)
 }

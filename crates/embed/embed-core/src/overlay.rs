@@ -63,6 +63,10 @@ impl<'a> Overlay<'a> {
         self.error.get_or_init(|| error);
     }
 
+    pub(crate) fn error(&self) -> Option<&RowsError> {
+        self.error.get()
+    }
+
     pub(crate) fn finish(self) -> Result<Vec<Change>, RowsError> {
         match self.error.into_inner() {
             Some(error) => Err(error),

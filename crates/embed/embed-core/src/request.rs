@@ -12,7 +12,12 @@ pub(crate) enum Request {
     OpenSession,
     /// The answer has an index that covers all commands that were acknowledged before.
     ReadIndex,
-    Add(NodeId, String),
+    /// Adds a replica at an address. The answer says that it has caught up.
+    AddLearner(NodeId, String),
+    /// The same, and the answer says that it votes.
+    AddVoter(NodeId, String),
+    /// The answer has a number that changes while this replica catches up.
+    Progress(NodeId),
     Remove(NodeId),
 }
 
@@ -40,9 +45,11 @@ impl Request {
         match self {
             Self::Propose(payload) => tagged(1, &[payload]),
             Self::ReadIndex => tagged(2, &[]),
-            Self::Add(id, address) => tagged(3, &[&id.to_be_bytes(), address.as_bytes()]),
+            Self::AddVoter(id, address) => tagged(3, &[&id.to_be_bytes(), address.as_bytes()]),
             Self::Remove(id) => tagged(4, &[&id.to_be_bytes()]),
             Self::OpenSession => tagged(5, &[]),
+            Self::AddLearner(id, address) => tagged(6, &[&id.to_be_bytes(), address.as_bytes()]),
+            Self::Progress(id) => tagged(7, &[&id.to_be_bytes()]),
         }
     }
 
@@ -50,9 +57,11 @@ impl Request {
         Some(match bytes.try_get_u8().ok()? {
             1 => Self::Propose(bytes),
             2 => Self::ReadIndex,
-            3 => Self::Add(bytes.try_get_u64().ok()?, text(&bytes)),
+            3 => Self::AddVoter(bytes.try_get_u64().ok()?, text(&bytes)),
             4 => Self::Remove(bytes.try_get_u64().ok()?),
             5 => Self::OpenSession,
+            6 => Self::AddLearner(bytes.try_get_u64().ok()?, text(&bytes)),
+            7 => Self::Progress(bytes.try_get_u64().ok()?),
             _ => return None,
         })
     }

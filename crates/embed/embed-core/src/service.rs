@@ -13,6 +13,7 @@ use raftgrid_store::{Disk, StateTables};
 use tokio::sync::watch;
 
 use crate::applier::Applier;
+use crate::clock::Clock;
 use crate::codec::{decode, encode};
 use crate::error::Error;
 use crate::host::Host;
@@ -23,6 +24,7 @@ use crate::request::{Answer, Request};
 use crate::sessions::Session;
 use crate::state::State;
 use crate::state_machine::StateMachine;
+use crate::timekeeper;
 
 /// Settings of a [`Service`].
 #[derive(Clone, Copy, Debug)]
@@ -54,6 +56,7 @@ pub struct Service<M, D: Disk> {
     session: OnceLock<Session>,
     leader: watch::Receiver<(NodeId, Term)>,
     applied: watch::Receiver<Index>,
+    next_timer_ms: watch::Receiver<u64>,
 }
 
 /// Ends when a call must fail.
@@ -76,11 +79,21 @@ impl<M: StateMachine, D: Disk> Service<M, D> {
     ) -> Result<(Self, R), StartError> {
         let id = settings.id;
         let reader = tables.reader();
-        let (applier, applied) = Applier::new(tables, host.clone());
+        let clock = Arc::new(Clock::default());
+        let applier = Applier::new(tables, host.clone(), clock.clone());
+        let applied = applier.applied.subscribe();
+        let next_timer_ms = applier.next_timer_ms.subscribe();
         let (observer, leader) = watch::channel((0, 0));
         let (raft, runner) = start(applier, LeaderObserver(observer))?;
-        let local = Leader { id, raft, host: host.clone(), tables: reader, machine: PhantomData };
-        Ok((Self { settings, host, local, session: OnceLock::new(), leader, applied }, runner))
+        let local =
+            Leader { id, raft, host: host.clone(), clock, tables: reader, machine: PhantomData };
+        let session = OnceLock::new();
+        Ok((Self { settings, host, local, session, leader, applied, next_timer_ms }, runner))
+    }
+
+    /// Makes timers fire. Poll it from the start until it ends, which it does with the driver.
+    pub async fn keep_time(&self) {
+        timekeeper::run(&self.local, self.leader.clone(), self.next_timer_ms.clone()).await;
     }
 
     /// Returns the driver, for the transport and for its status.
@@ -140,9 +153,64 @@ impl<M: StateMachine, D: Disk> Service<M, D> {
         Ok(result)
     }
 
+    /// Calls `check` with the state of this replica now and after changes, until it finds a value.
+    pub async fn wait_for<T>(
+        &self,
+        mut check: impl FnMut(&State<'_, M::Value>) -> Option<T>,
+    ) -> Result<T, Error> {
+        let mut applied = self.applied.clone();
+        loop {
+            applied.mark_unchanged();
+            if let Some(found) = self.read_local(&mut check)? {
+                return Ok(found);
+            }
+            applied.changed().await.map_err(|_| unavailable(STOPPED))?;
+        }
+    }
+
+    /// Waits until this replica knows a leader other than `known`, and returns it.
+    pub async fn next_leader(&self, known: NodeId) -> Result<NodeId, Error> {
+        self.leader_that(|leader| leader != 0 && leader != known).await
+    }
+
+    /// Waits until this replica doesn't lead.
+    pub async fn leadership_lost(&self) -> Result<(), Error> {
+        self.leader_that(|leader| leader != self.settings.id).await.map(drop)
+    }
+
+    async fn leader_that(&self, is_wanted: impl Fn(NodeId) -> bool) -> Result<NodeId, Error> {
+        let mut leaders = self.leader.clone();
+        let found = leaders.wait_for(|(leader, _)| is_wanted(*leader)).await;
+        found.map(|found| found.0).map_err(|_| unavailable(STOPPED))
+    }
+
     /// Adds a replica, and waits until it votes.
     pub async fn add_member(&self, id: NodeId, address: &str) -> Result<(), Error> {
-        self.ask(Request::Add(id, address.to_owned()), &mut self.deadline()).await.map(drop)
+        self.ask_while_it_catches_up(id, Request::AddVoter(id, address.to_owned())).await
+    }
+
+    /// Adds a replica without a vote, and waits until it has caught up.
+    pub async fn add_learner(&self, id: NodeId, address: &str) -> Result<(), Error> {
+        self.ask_while_it_catches_up(id, Request::AddLearner(id, address.to_owned())).await
+    }
+
+    /// Fails only after a whole `call_timeout` in which the replica has received nothing.
+    async fn ask_while_it_catches_up(&self, id: NodeId, request: Request) -> Result<(), Error> {
+        let mut before = self.progress(id).await?;
+        loop {
+            let error = match self.ask(request.clone(), &mut self.deadline()).await {
+                Err(error @ Error::Unavailable { .. }) => error,
+                ended => return ended.map(drop),
+            };
+            let now = self.progress(id).await?;
+            if std::mem::replace(&mut before, now) == now {
+                return Err(error);
+            }
+        }
+    }
+
+    async fn progress(&self, id: NodeId) -> Result<u64, Error> {
+        self.ask_for_number(Request::Progress(id), &mut self.deadline()).await
     }
 
     /// Removes a replica for good.

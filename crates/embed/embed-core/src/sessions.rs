@@ -16,11 +16,9 @@ use crate::overlay::Overlay;
 use crate::tables::{FLOORS, REPLIES};
 
 /// Numbers the commands of a replica: the incarnation of its process, and a counter, 64 bits each.
+/// The incarnation is the position of a payload without a command that the process has asked for.
+/// So no file is needed, which could be lost or be an old copy.
 pub(crate) type CallId = u128;
-
-/// A payload without an effect. Its position in the log is the incarnation of the process that
-/// asked for it. So no file is needed, which could be lost or be an old copy.
-pub(crate) const OPEN: &[u8] = &[0];
 
 /// The header of a command in the log.
 #[derive(Clone, Copy, Debug)]

@@ -2,6 +2,7 @@
 
 use std::marker::PhantomData;
 use std::ops::{Bound, RangeBounds};
+use std::time::Duration;
 
 use raftgrid_base::rows::RowsError;
 use raftgrid_raft_driver::Index;
@@ -11,6 +12,7 @@ use serde::de::DeserializeOwned;
 use crate::codec::{decode, encode};
 use crate::overlay::Overlay;
 use crate::tables::VALUES;
+use crate::timers::Timers;
 
 /// A sorted map from strings to values, at one position of the log. It is on disk, so it may be
 /// larger than the memory.
@@ -21,18 +23,42 @@ use crate::tables::VALUES;
 pub struct State<'a, V> {
     pub(crate) rows: Overlay<'a>,
     pub(crate) index: Index,
+    pub(crate) timers: Timers,
     values: PhantomData<fn() -> V>,
 }
 
 impl<'a, V: Serialize + DeserializeOwned> State<'a, V> {
     pub(crate) fn new(rows: Overlay<'a>, index: Index) -> Self {
-        Self { rows, index, values: PhantomData }
+        Self { timers: Timers::read(&rows), rows, index, values: PhantomData }
     }
 
     /// Returns the index of the log entry that is being applied, or that was applied last. It never
     /// falls. Concurrent commands may share an entry.
     pub fn index(&self) -> u64 {
         self.index
+    }
+
+    /// Returns the cluster time of that entry: about how long the cluster has run.
+    ///
+    /// It never falls, and never runs faster than real time. It is no time of day, because it falls
+    /// behind when replicas restart.
+    pub fn time(&self) -> Duration {
+        Duration::from_millis(self.timers.now_ms)
+    }
+
+    /// Makes all replicas call [`StateMachine::on_timer`](crate::StateMachine::on_timer) with
+    /// `name` once, when `delay` has passed in cluster time. It replaces a timer with that name.
+    ///
+    /// The timer never fires early. It fires late while the cluster has no leader.
+    pub fn set_timer(&mut self, name: &str, delay: Duration) {
+        let delay_ms = u64::try_from(delay.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
+        let deadline_ms = self.timers.now_ms.saturating_add(delay_ms);
+        self.timers.set(&mut self.rows, name, deadline_ms);
+    }
+
+    /// Removes a timer, if it is set.
+    pub fn cancel_timer(&mut self, name: &str) {
+        Timers::cancel(&mut self.rows, name);
     }
 
     /// Returns the value of `key`, if it has one.

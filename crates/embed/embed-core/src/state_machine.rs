@@ -24,7 +24,23 @@ pub trait StateMachine: 'static {
     /// must depend only on its arguments: use no clock, random number, file, global variable or
     /// order of a `HashMap`. Put such inputs into the command.
     ///
-    /// It must not panic. A panic ends the process of every replica, again at each start, until the
-    /// program is corrected.
+    /// # If apply panics
+    ///
+    /// A panic ends the process of every replica, again at each start. The message has the index of
+    /// the entry. Nothing is lost, and nothing of that entry has taken effect. To go on:
+    ///
+    /// 1. Keep all data directories. A recovery or a new replica would apply the same entry.
+    /// 2. Correct the function, so that it handles the command, for example with an error as its
+    ///    reply. For all other commands it must do what it did, because a restart applies some of
+    ///    them again. If you can't tell the command from others, compare [`State::index`].
+    /// 3. Start the new program on all replicas. They apply the entry, and continue.
+    ///
+    /// If only one replica panics, the function isn't deterministic, or that replica runs another
+    /// program. Correct that, and replace the replica.
     fn apply(state: &mut State<'_, Self::Value>, command: Self::Command) -> Self::Reply;
+
+    /// Handles a timer of [`State::set_timer`] that is due. The rules of `apply` hold here, too.
+    fn on_timer(state: &mut State<'_, Self::Value>, name: &str) {
+        let _ = (state, name);
+    }
 }

@@ -11,3 +11,9 @@ pub(crate) const REPLIES: u8 = 3;
 pub(crate) const MEMBERS: u8 = 4;
 /// Replica id → the id of the data directory with which it became a voter.
 pub(crate) const STORES: u8 = 5;
+/// One row: cluster time, and the time before which no timer is due, in milliseconds.
+pub(crate) const TIME: u8 = 6;
+/// (deadline, name of a timer) → nothing.
+pub(crate) const TIMERS: u8 = 7;
+/// Name of a timer → its deadline.
+pub(crate) const TIMER_DEADLINES: u8 = 8;

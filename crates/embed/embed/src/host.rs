@@ -1,7 +1,7 @@
 //! The clock, the threads and the calls of a real process.
 
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -16,16 +16,22 @@ use raftgrid_raft_driver::NodeId;
 use raftgrid_store::PeerStores;
 use raftgrid_store_rocks::RocksDisk;
 use raftgrid_transport::methods::PEER_EMBEDDED;
-use raftgrid_transport::{AddressBook, ChannelKind, Connections, Gate};
+use raftgrid_transport::{AddressBook, ChannelKind, Connections, Gate, StoredSnapshots};
 use raftgrid_transport_proto::{EmbeddedRequest, EmbeddedResponse};
 
 pub(crate) struct ProcessHost {
     pub(crate) connections: Connections,
     pub(crate) book: Arc<AddressBook>,
     pub(crate) stores: PeerStores<RocksDisk>,
+    pub(crate) snapshots: Arc<StoredSnapshots<RocksDisk>>,
+    pub(crate) started: Instant,
 }
 
 impl Host for ProcessHost {
+    fn now(&self) -> Duration {
+        self.started.elapsed()
+    }
+
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
         Delay::new(duration).boxed()
     }
@@ -45,6 +51,10 @@ impl Host for ProcessHost {
             Ok(response.await?.take_response().into())
         };
         call.boxed()
+    }
+
+    fn snapshot_progress(&self) -> u64 {
+        self.snapshots.bytes_read()
     }
 
     fn set_address(&self, id: NodeId, address: String) {

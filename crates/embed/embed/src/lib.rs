@@ -36,12 +36,13 @@
 //!
 //! The futures work with any executor. `raftgrid_simulator::embedded` tests your state machine with
 //! crashes and partitions. docs/tutorial/replicate-your-own-service.md walks through a whole
-//! program.
+//! program. `examples/work_queue.rs` has a queue with leases, which waits for changes and timers.
 
 mod config;
 mod error;
 mod host;
 mod limits;
+mod new_cluster;
 mod replica;
 mod start;
 

@@ -1,6 +1,7 @@
 //! The handle of a running replica.
 
 use std::fmt;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -11,10 +12,11 @@ use raftgrid_store_rocks::RocksDisk;
 
 use crate::config::Config;
 use crate::error::StartError;
+use crate::new_cluster;
 use crate::start::{Running, start};
 
 /// One replica of a state machine. Clones share it, and dropping the last one stops it. That blocks
-/// until the state is on disk.
+/// until another replica has taken over as the leader, and the state is on disk.
 ///
 /// Every replica takes every call, and forwards it to the leader. A call goes on across elections
 /// and broken connections, until [`Config::call_timeout`].
@@ -54,6 +56,27 @@ impl<M: StateMachine> Replica<M> {
         Ok(Self { running: Arc::new(started.await.expect("the start doesn't panic")?) })
     }
 
+    /// Prepares the data directory of `config` for a new cluster with the state of a
+    /// [`backup`](Self::backup). It blocks. Afterwards, [`start`](Self::start) the replica with the
+    /// same `config`, and add the other members.
+    ///
+    /// The directory must be empty. The only founder must be this replica, with an id that no
+    /// earlier cluster has used. That keeps the old replicas out of the new cluster. They don't
+    /// stop by themselves, so stop them first.
+    pub fn restore(config: &Config, backup: impl AsRef<Path>) -> Result<(), StartError> {
+        new_cluster::restore(config, backup.as_ref())
+    }
+
+    /// Like [`restore`](Self::restore), from the data directory of a stopped replica. It is the
+    /// last resort when a majority is lost for good.
+    ///
+    /// The new cluster has all commands in that replica's log. Commands that only the lost replicas
+    /// had are gone, even if they were acknowledged. So choose the replica with the highest
+    /// [`Status::last`]. Its directory stays usable.
+    pub fn recover(config: &Config, old_dir: impl AsRef<Path>) -> Result<(), StartError> {
+        new_cluster::recover::<M>(config, old_dir.as_ref())
+    }
+
     /// Applies `command` on all replicas, and returns its reply. The command is then durable on a
     /// majority, and was applied exactly once.
     ///
@@ -78,13 +101,64 @@ impl<M: StateMachine> Replica<M> {
         self.service()?.read_local(read)
     }
 
+    /// Calls `check` with the state of this replica, now and whenever it has changed, until `check`
+    /// returns a value. It has no timeout.
+    ///
+    /// `check` may miss a state between two others. As with [`read_local`](Self::read_local), the
+    /// state may be old, so let the command that acts on it check again.
+    pub async fn wait_for<T>(
+        &self,
+        check: impl FnMut(&State<'_, M::Value>) -> Option<T>,
+    ) -> Result<T, Error> {
+        self.service()?.wait_for(check).await
+    }
+
+    /// Returns the leader's id as soon as this replica knows a leader other than `known`. With 0,
+    /// it waits for any leader. It has no timeout.
+    pub async fn next_leader(&self, known: u64) -> Result<u64, Error> {
+        self.service()?.next_leader(known).await
+    }
+
+    /// Returns as soon as this replica doesn't lead, also if it knows no other leader.
+    ///
+    /// A leader that is cut off notices that only after an election timeout. So two replicas can
+    /// believe that they lead: use leadership to avoid double work, never as a lock.
+    pub async fn leadership_lost(&self) -> Result<(), Error> {
+        self.service()?.leadership_lost().await
+    }
+
+    /// Writes the state to the directory `target`, which must not exist. The backup has every
+    /// command that was acknowledged before this call. Commands continue in the meantime.
+    ///
+    /// On the file system of the data directory, it shares files with that by hard links. So copy
+    /// it to another disk.
+    pub async fn backup(&self, target: impl AsRef<Path>) -> Result<(), Error> {
+        self.read(|_| ()).await?;
+        let target = target.as_ref().to_owned();
+        let checkpointer = self.running.checkpointer.clone();
+        let (sender, copied) = oneshot::channel();
+        std::thread::spawn(move || {
+            let copied = checkpointer.copy_to(&target);
+            drop(checkpointer); // It keeps the data directory open.
+            sender.send(copied)
+        });
+        let copied = copied.await.expect("a checkpoint doesn't panic");
+        copied.map_err(|error| Error::Refused { cause: error.to_string() })
+    }
+
     /// Adds the replica `id`, which listens at `address` (host:port), and returns when it votes.
     ///
     /// The new replica first gets a snapshot. Until it has caught up, it doesn't count for a
-    /// majority. After [`Error::Unavailable`], call this again. Otherwise the replica remains
-    /// without a vote.
+    /// majority. The call waits as long as the replica makes progress. After
+    /// [`Error::Unavailable`], call this again. Otherwise the replica remains without a vote.
     pub async fn add_member(&self, id: u64, address: &str) -> Result<(), Error> {
         self.service()?.add_member(id, address).await
+    }
+
+    /// Like [`add_member`](Self::add_member), for a replica that never votes or leads. It serves
+    /// all calls, and no commit waits for it. A later `add_member` gives it a vote.
+    pub async fn add_learner(&self, id: u64, address: &str) -> Result<(), Error> {
+        self.service()?.add_learner(id, address).await
     }
 
     /// Removes the replica `id`, which may be down. If it leads, another one takes over first. Its

@@ -2,9 +2,12 @@
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::sync::mpsc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use raftgrid_embed_core::{Service, Settings, StateMachine};
@@ -13,7 +16,7 @@ use raftgrid_grpc::local_user::SameUser;
 use raftgrid_grpc::port::listen_mutual;
 use raftgrid_grpc::tls::{Tls, TlsFiles};
 use raftgrid_raft_driver::{self as driver, RaftHandle, Runner};
-use raftgrid_store::{Booted, PeerStores, Store, StoreError};
+use raftgrid_store::{Booted, Checkpointer, PeerStores, Store, StoreError};
 use raftgrid_store_rocks::RocksDisk;
 use raftgrid_transport::{
     AddressBook, BootstrapCheck, BootstrapError, Connections, Dialer, DurableStores, Identity,
@@ -32,11 +35,48 @@ const BASE_INDEX: u64 = 1;
 
 /// A running replica. The fields are dropped in this order.
 pub(crate) struct Running<M> {
+    _handover: Handover,
     _runner: Runner,
+    _timekeeper: Timekeeper,
     _port: Port,
+    pub(crate) checkpointer: Checkpointer<RocksDisk>,
     pub(crate) service: Arc<Service<M, RocksDisk>>,
     /// Whether another replica knows an earlier data directory of this one.
     pub(crate) superseded: Arc<AtomicBool>,
+}
+
+/// Makes another voter the leader when it is dropped. That spares the cluster an election timeout.
+struct Handover(RaftHandle);
+
+impl Drop for Handover {
+    fn drop(&mut self) {
+        let status = self.0.status();
+        if status.leader == status.node && status.conf.voters.len() > 1 {
+            let (sender, ended) = mpsc::channel();
+            self.0.transfer_leadership(None, Box::new(move |_| drop(sender)));
+            // The driver gives up by itself. The others then elect a leader as after a crash.
+            let _: Result<(), _> = ended.recv();
+        }
+    }
+}
+
+/// The thread that makes timers fire. It ends with the driver.
+struct Timekeeper(Option<JoinHandle<()>>);
+
+impl Timekeeper {
+    fn start<M: StateMachine>(service: Arc<Service<M, RocksDisk>>) -> Result<Self, StartError> {
+        let thread = std::thread::Builder::new().name("replica-timers".to_owned());
+        let spawned = thread.spawn(move || futures::executor::block_on(service.keep_time()));
+        let thread = spawned.map_err(|cause| StartError::Io { action: "start a thread", cause })?;
+        Ok(Self(Some(thread)))
+    }
+}
+
+impl Drop for Timekeeper {
+    fn drop(&mut self) {
+        // The thread keeps the data directory open.
+        let _ = self.0.take().map(JoinHandle::join);
+    }
 }
 
 /// Lets any thread or task own a server.
@@ -107,7 +147,10 @@ pub(crate) fn start<M: StateMachine>(
         connections: Connections::new(dialer, identity.clone(), book.clone()),
         book: book.clone(),
         stores: booted.peer_stores.clone(),
+        snapshots: snapshots.clone(),
+        started: Instant::now(),
     };
+    let checkpointer = booted.tables.checkpointer();
     let (service, runner) =
         Service::start(settings(config), booted.tables, Arc::new(host), |applier, observer| {
             Runner::start(
@@ -140,7 +183,15 @@ pub(crate) fn start<M: StateMachine>(
         network.tls.as_ref(),
         Vec::new(),
     )?;
-    Ok(Running { _runner: runner, _port: Port(Mutex::new(Some(server))), service, superseded })
+    Ok(Running {
+        _port: Port(Mutex::new(Some(server))),
+        _timekeeper: Timekeeper::start(service.clone())?,
+        _handover: Handover(service.raft().clone()),
+        _runner: runner,
+        checkpointer,
+        service,
+        superseded,
+    })
 }
 
 fn transport_config(config: &Config, identity: Identity) -> TransportConfig {
@@ -183,6 +234,11 @@ fn driver_config(config: &Config) -> driver::Config {
     }
 }
 
+pub(crate) fn create_dir(dir: &Path) -> Result<(), StartError> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    created.map_err(|cause| StartError::Io { action: "create the data directory", cause })
+}
+
 /// Opens the data directory. Before a founder creates the cluster, it asks the others whether it
 /// exists.
 fn open_store(
@@ -190,30 +246,29 @@ fn open_store(
     network: &Network,
     is_wanted: &dyn Fn() -> bool,
 ) -> Result<Booted<RocksDisk>, StartError> {
-    let created = DirBuilder::new().recursive(true).mode(0o700).create(&config.dir);
-    created.map_err(|cause| StartError::Io { action: "create the data directory", cause })?;
+    create_dir(&config.dir)?;
+    let disk = RocksDisk::new().with_queues();
     let mut refusal = None;
-    let booted =
-        Store::open_with(RocksDisk::new(), &config.dir, config.boot_mode(), |store_uuid| {
-            let check = BootstrapCheck {
-                env: network.env.clone(),
-                tls: network.tls.clone(),
-                same_user: network.same_user.clone(),
-                identity: identity(
-                    config,
-                    store_uuid.map_or_else(Vec::new, |id| id.as_bytes().to_vec()),
-                ),
-                listen: config.listen_address().to_owned(),
-                members: config.founders.clone().into_iter().collect(),
-                hints: None,
-                wait: match config.founders.len() {
-                    1 => config.election_timeout * LISTEN_ELECTION_TIMEOUTS,
-                    _ => Duration::MAX,
-                },
-                logger: config.logger.clone(),
-            };
-            check.run_while(is_wanted).map_err(|error| refusal.insert(error).to_string().into())
-        });
+    let booted = Store::open_with(disk, &config.dir, config.boot_mode(), |store_uuid| {
+        let check = BootstrapCheck {
+            env: network.env.clone(),
+            tls: network.tls.clone(),
+            same_user: network.same_user.clone(),
+            identity: identity(
+                config,
+                store_uuid.map_or_else(Vec::new, |id| id.as_bytes().to_vec()),
+            ),
+            listen: config.listen_address().to_owned(),
+            members: config.founders.clone().into_iter().collect(),
+            hints: None,
+            wait: match config.founders.len() {
+                1 => config.election_timeout * LISTEN_ELECTION_TIMEOUTS,
+                _ => Duration::MAX,
+            },
+            logger: config.logger.clone(),
+        };
+        check.run_while(is_wanted).map_err(|error| refusal.insert(error).to_string().into())
+    });
     // The texts of these errors tell operators of controld what to do.
     booted.map_err(|error| match (refusal, error) {
         (Some(BootstrapError::Listen(error)), _) => error.into(),

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
+use std::ops::Range;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -17,6 +20,12 @@ enum Command {
     Append(String, String),
     /// Appends to "echo", and replies with so many bytes.
     Echo(usize),
+    /// Appends to the key after so many milliseconds.
+    Later(String, u64),
+    /// Sets the keys of these numbers to a text.
+    Fill(Range<u32>, String),
+    /// Deletes the first key, and replies with it.
+    Pop,
 }
 
 struct Texts;
@@ -34,7 +43,24 @@ impl StateMachine for Texts {
                 value.len().to_string()
             }
             Command::Echo(bytes) => Self::apply(state, append("echo")).repeat(bytes),
+            Command::Later(key, delay_ms) => {
+                state.set_timer(&key, Duration::from_millis(delay_ms));
+                String::new()
+            }
+            Command::Fill(numbers, text) => {
+                numbers.for_each(|number| state.put(&format!("{number:08}"), &text));
+                String::new()
+            }
+            Command::Pop => {
+                let (key, _) = state.range(.., 1).pop().unwrap_or_default();
+                state.delete(&key);
+                key
+            }
         }
+    }
+
+    fn on_timer(state: &mut State<String>, key: &str) {
+        Self::apply(state, append(key));
     }
 }
 
@@ -352,4 +378,108 @@ async fn a_start_that_is_dropped_frees_its_port_and_creates_no_cluster() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert!(!cluster.config(1).dir.join("identity").exists());
+}
+
+#[tokio::test]
+async fn a_leader_that_stops_hands_over_and_its_timer_still_fires() {
+    let cluster = Cluster::new(3);
+    let mut replicas = cluster.start(|_| ()).await;
+    replicas[0].propose(Command::Later("rung".to_owned(), 500)).await.unwrap();
+    let leader = replicas[0].next_leader(0).await.unwrap();
+    let term = replicas[leader as usize - 1].status().term;
+    drop(replicas.remove(leader as usize - 1));
+    let has_campaigned = || replicas.iter().any(|replica| replica.status().term > term);
+    assert!(has_campaigned(), "the stop has waited for no election");
+    assert_ne!(replicas[0].next_leader(leader).await.unwrap(), leader);
+    for replica in &replicas {
+        let (text, time) = replica.wait_for(|it| Some((it.get("rung")?, it.time()))).await.unwrap();
+        assert!(text == "x" && time >= Duration::from_millis(500), "{text} at {time:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_learner_stays_without_a_vote_until_it_is_added_as_a_member() {
+    let cluster = Cluster::new(1);
+    let founder = cluster.start(|_| ()).await.remove(0);
+    let learner = Replica::<Texts>::start(cluster.config(2)).await.unwrap();
+    founder.add_learner(2, cluster.address(2)).await.unwrap();
+    assert_eq!(learner.propose(append("a")).await.unwrap(), "1");
+    learner.leadership_lost().await.unwrap();
+    drop(learner);
+    assert_eq!(founder.propose(append("a")).await.unwrap(), "2", "no commit waits for it");
+    let _learner = Replica::<Texts>::start(cluster.config(2)).await.unwrap();
+    founder.add_member(2, cluster.address(2)).await.unwrap();
+    founder.propose(append("a")).await.unwrap();
+    assert_eq!(founder.status().conf.voters.len(), 2);
+}
+
+/// Returns the settings of a replica of the cluster that replica 4 founds.
+fn in_new_cluster(cluster: &Cluster, id: u64) -> Config {
+    let mut config = cluster.config(id);
+    config.founders = [(4, cluster.address(4).to_owned())].into();
+    config
+}
+
+#[tokio::test]
+async fn a_backup_or_one_disk_founds_a_new_cluster() {
+    for is_from_backup in [true, false] {
+        let cluster = Cluster::new(3);
+        let replicas = cluster.start(|_| ()).await;
+        replicas[0].propose(append("a")).await.unwrap();
+        let backup = cluster.dir.path().join("backup");
+        replicas[1].backup(&backup).await.unwrap();
+        assert!(replicas[1].backup(&backup).await.is_err(), "it replaces no backup");
+        replicas[1].propose(append("a")).await.unwrap();
+        let old_index = replicas[1].read(|state| state.index()).await.unwrap();
+        drop(replicas);
+
+        let found = |config: &Config| match is_from_backup {
+            true => Replica::<Texts>::restore(config, &backup),
+            false => Replica::<Texts>::recover(config, cluster.config(2).dir),
+        };
+        let mut old_id = in_new_cluster(&cluster, 4);
+        old_id.id = 3;
+        old_id.founders = [(3, cluster.address(3).to_owned())].into();
+        assert!(found(&old_id).unwrap_err().to_string().contains("choose a new id"));
+        found(&in_new_cluster(&cluster, 4)).unwrap();
+        assert!(found(&in_new_cluster(&cluster, 4)).unwrap_err().to_string().contains("empty"));
+
+        let founder = Replica::<Texts>::start(in_new_cluster(&cluster, 4)).await.unwrap();
+        let joiner = Replica::<Texts>::start(in_new_cluster(&cluster, 5)).await.unwrap();
+        founder.add_member(5, cluster.address(5)).await.unwrap();
+        let expected = if is_from_backup { "2" } else { "3" };
+        assert_eq!(joiner.propose(append("a")).await.unwrap(), expected);
+        assert!(joiner.read(|state| state.index()).await.unwrap() > old_index);
+        let refused = founder.add_member(1, cluster.address(1)).await;
+        assert!(matches!(refused, Err(Error::Refused { .. })), "{refused:?}");
+    }
+}
+
+/// Each scan may make RocksDB mark a range as deleted, beside the writes.
+#[tokio::test]
+async fn a_queue_loses_no_key_while_others_read_and_fill_its_deleted_part() {
+    let cluster = Cluster::new(1);
+    let queue = cluster.start(|_| ()).await.remove(0);
+    let pop_all = async |numbers: Range<u32>| {
+        queue.propose(Command::Fill(numbers.clone(), "x".to_owned())).await.unwrap();
+        let popped = join_all(numbers.clone().map(|_| queue.propose(Command::Pop))).await;
+        let popped: BTreeSet<String> = popped.into_iter().map(Result::unwrap).collect();
+        assert!(popped.into_iter().eq(numbers.map(|number| format!("{number:08}"))));
+    };
+    let reader = queue.clone();
+    let is_done = Arc::new(AtomicBool::new(false));
+    let must_stop = is_done.clone();
+    let reading = std::thread::spawn(move || {
+        while !must_stop.load(Ordering::Relaxed) {
+            reader.read_local(|state| state.range(.., 1)).unwrap();
+            std::thread::yield_now();
+        }
+    });
+    for round in 0..4 {
+        pop_all(round * 500..(round + 1) * 500).await;
+        pop_all(round * 100..round * 100 + 10).await;
+    }
+    is_done.store(true, Ordering::Relaxed);
+    reading.join().unwrap();
+    assert_eq!(queue.read(|state| state.range(.., 1)).await.unwrap(), []);
 }

@@ -4,6 +4,7 @@
 mod common;
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use raftgrid_embed_core::{State, StateMachine};
 use raftgrid_simulator::embedded::{Report, Simulation};
@@ -72,6 +73,44 @@ fn a_correct_state_machine_survives_every_kind_of_fault() {
     assert_eq!(simulation.run(common::seeds(1).start).unwrap(), reports[0], "a seed repeats");
 }
 
+/// Keeps the deadline of each of eight leases, and counts those that have expired.
+struct Leases;
+
+impl StateMachine for Leases {
+    /// The lease, and its length in milliseconds. 0 ends it.
+    type Command = (u64, u64);
+    type Reply = ();
+    type Value = Duration;
+
+    fn apply(state: &mut State<Duration>, (lease, length_ms): (u64, u64)) {
+        let key = lease.to_string();
+        let length = Duration::from_millis(length_ms);
+        if length.is_zero() {
+            state.delete(&key);
+            state.cancel_timer(&key);
+        } else {
+            state.put(&key, &(state.time() + length));
+            state.set_timer(&key, length);
+        }
+    }
+
+    fn on_timer(state: &mut State<Duration>, key: &str) {
+        assert!(state.get(key).expect("a timer fires once") <= state.time(), "it fires early");
+        state.delete(key);
+        APPLIED.set(APPLIED.get() + 1);
+    }
+}
+
+#[test]
+fn timers_fire_once_and_neither_early_nor_after_a_later_command() {
+    let simulation = Simulation::<Leases>::new(|rng| (rng.below(8), 300 * rng.below(5)));
+    let simulation = simulation.invariant(|state| {
+        assert!(state.range(.., 8).iter().all(|(_, deadline)| *deadline > state.time()));
+    });
+    common::seeds(20).for_each(|seed| drop(simulation.run(seed).unwrap()));
+    assert!(APPLIED.get() > 1_000, "{} timers have fired", APPLIED.get());
+}
+
 #[test]
 fn the_mistakes_of_an_embedder_are_found() {
     let replies = simulation::<REPLY_FROM_GLOBAL>().run(1).unwrap_err().to_string();
@@ -82,7 +121,7 @@ fn the_mistakes_of_an_embedder_are_found() {
     let values = simulation::<VALUE_FROM_GLOBAL>().run(1).unwrap_err().to_string();
     assert!(values.contains("the state is") && values.contains("a global variable"), "{values}");
     let panic = simulation::<PANICS>().run(1).unwrap_err().to_string();
-    assert!(panic.contains("seven is unlucky"), "{panic}");
+    assert!(panic.contains("apply entry") && panic.contains("seven is unlucky"), "{panic}");
     let small =
         simulation::<CORRECT>().invariant(|state| assert!(state.get("3") < Some(20), "too large"));
     let invariant = small.run(1).unwrap_err().to_string();
@@ -101,6 +140,7 @@ fn bugs_planted_in_the_embedding_are_found() {
         "embed_floor_ignored",
         "embed_incarnation_reused",
         "embed_read_too_early",
+        "embed_clock_starts_early",
     ] {
         raftgrid_base::mutant::set(name);
         let failure = common::seeds(2_000).find_map(|seed| simulation::<CORRECT>().run(seed).err());

@@ -6,6 +6,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
+use std::time::Duration;
 
 use raftgrid_embed_core::{State, StateMachine};
 use raftgrid_raft_driver::Index;
@@ -17,6 +18,7 @@ use crate::check::violation::Violation;
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Application {
     index: Index,
+    time: Duration,
     number: u64,
     command: String,
     reply: String,
@@ -40,6 +42,7 @@ impl<M: Simulated> StateMachine for Numbered<M> {
         let reply = M::apply(state, command);
         let application = Application {
             index: state.index(),
+            time: state.time(),
             number,
             command: text,
             reply: format!("{reply:?}"),
@@ -47,8 +50,14 @@ impl<M: Simulated> StateMachine for Numbered<M> {
         APPLICATIONS.with_borrow_mut(|all| all.push(application));
         reply
     }
+
+    fn on_timer(state: &mut State<'_, M::Value>, name: &str) {
+        M::on_timer(state, name);
+    }
 }
 
+/// Cluster time has whole milliseconds.
+const ROUNDING_US: i64 = 1_000;
 const NOT_DETERMINISTIC: &str =
     "does `apply` use a clock, a random number, a global variable or a HashMap?";
 
@@ -58,6 +67,10 @@ pub(super) struct History {
     commands: BTreeMap<u64, Application>,
     /// The state at each index at which a replica showed it.
     states: BTreeMap<Index, String>,
+    /// When each call began, in microseconds.
+    began_us: BTreeMap<u64, u64>,
+    /// The most that cluster time was behind the start of a command's call, in microseconds.
+    lag_us: i64,
     /// The highest index of a call that has ended.
     pub(super) acknowledged: Index,
 }
@@ -68,9 +81,28 @@ impl History {
         APPLICATIONS.take();
     }
 
+    pub(super) fn note_call(&mut self, number: u64, now_us: u64) {
+        self.began_us.insert(number, now_us);
+    }
+
+    /// Cluster time never makes up a lag. Otherwise a timer could fire early.
+    fn check_time(&mut self, first: &Application, now_us: u64) -> Result<(), Violation> {
+        let time_us = first.time.as_micros() as i64;
+        let made_up_us = self.lag_us - (now_us as i64 - time_us);
+        if made_up_us > ROUNDING_US {
+            return Err(Violation(format!("cluster time has gained {made_up_us} µs at {first:?}")));
+        }
+        let began_us = self.began_us.get(&first.number).copied().unwrap_or(0);
+        self.lag_us = self.lag_us.max(began_us as i64 - time_us);
+        Ok(())
+    }
+
     /// Checks the applications of the current step.
-    pub(super) fn check_applications(&mut self) -> Result<(), Violation> {
+    pub(super) fn check_applications(&mut self, now_us: u64) -> Result<(), Violation> {
         for now in APPLICATIONS.take() {
+            if !self.commands.contains_key(&now.number) {
+                self.check_time(&now, now_us)?;
+            }
             let first = self.commands.entry(now.number).or_insert_with(|| now.clone());
             let command = &now.command;
             if first.index != now.index {

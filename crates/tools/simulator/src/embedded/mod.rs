@@ -96,7 +96,8 @@ impl<M: Simulated> Simulation<M> {
     /// * the state machine or the invariant panics,
     /// * two replicas get different replies or states from the same commands,
     /// * a command is applied twice, or an acknowledged one is lost,
-    /// * a call misses a command that was acknowledged before it began, or
+    /// * a call misses a command that was acknowledged before it began,
+    /// * cluster time runs faster than real time, or
     /// * a member doesn't serve calls after the faults have ended.
     pub fn run(&self, seed: u64) -> Result<Report, Failure> {
         let _quiet = crate::panics::quiet();

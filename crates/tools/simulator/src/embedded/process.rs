@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::{mpsc, oneshot};
-use futures::future::{BoxFuture, LocalBoxFuture};
+use futures::future::{BoxFuture, LocalBoxFuture, pending};
 use futures::{FutureExt, StreamExt};
 use raftgrid_base::BoxError;
 use raftgrid_embed_core::{Applier, Error, Host, LeaderObserver, Service, Settings, StoreId};
@@ -36,20 +37,35 @@ pub(super) enum Effect {
     Call(NodeId, Bytes, Caller),
 }
 
-impl Host for Outbox<Effect> {
+/// The world, as a process sees it.
+struct SimHost {
+    effects: Outbox<Effect>,
+    /// Virtual time in microseconds.
+    now_us: Arc<AtomicU64>,
+}
+
+impl Host for SimHost {
+    fn now(&self) -> Duration {
+        Duration::from_micros(self.now_us.load(Ordering::Relaxed))
+    }
+
+    fn snapshot_progress(&self) -> u64 {
+        0
+    }
+
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
         let (sender, woken) = oneshot::channel();
-        self.push([Effect::Sleep(duration, sender)]);
+        self.effects.push([Effect::Sleep(duration, sender)]);
         woken.map(drop).boxed()
     }
 
     fn run_in_background(&self, job: Box<dyn FnOnce() + Send>) {
-        self.push([Effect::Job(job)]);
+        self.effects.push([Effect::Job(job)]);
     }
 
     fn call(&self, to: NodeId, request: Bytes) -> BoxFuture<'_, Result<Bytes, BoxError>> {
         let (caller, mut responses) = mpsc::unbounded();
-        self.push([Effect::Call(to, request, caller)]);
+        self.effects.push([Effect::Call(to, request, caller)]);
         async move { responses.next().await.ok_or_else(|| "the connection broke".into()) }.boxed()
     }
 
@@ -116,6 +132,7 @@ impl<M: Simulated> Process<M> {
         disk: SimDisk,
         plan: &RunSpec,
         rng: &mut Rng,
+        now_us: Arc<AtomicU64>,
     ) -> Result<Self, BoxError> {
         let booted = Store::open(disk, Path::new(DATA), mode)?;
         let config = Config {
@@ -135,7 +152,7 @@ impl<M: Simulated> Process<M> {
         let settings = Settings { id, attempt_timeout, call_timeout: CALL_TIMEOUT };
         let transport = SimTransport::default();
         let effects = Outbox::default();
-        let host = Arc::new(effects.clone());
+        let host = Arc::new(SimHost { effects: effects.clone(), now_us });
         let logger = Logger::root(slog::Discard, slog::o!());
         let (service, driver) =
             Service::start(settings, booted.tables, host, |applier, observer| {
@@ -149,16 +166,20 @@ impl<M: Simulated> Process<M> {
                 )
             })?;
         let service = Arc::new(service);
+        let timekeeper = service.clone();
+        let timers = async move {
+            timekeeper.keep_time().await;
+            pending().await
+        };
         let snapshots = booted.snapshots;
-        let pending = BTreeSet::new();
         Ok(Self {
-            tasks: Vec::new(),
+            tasks: vec![timers.boxed_local()],
             driver,
             service,
             snapshots,
             transport,
             effects,
-            pending,
+            pending: BTreeSet::new(),
             checked: None,
         })
     }

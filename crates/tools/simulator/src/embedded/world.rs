@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::FutureExt;
 use raftgrid_embed_core::Error;
@@ -47,6 +49,8 @@ pub(super) struct World<'a, M: Simulated> {
     plan: RunSpec,
     network: Network,
     now_us: u64,
+    /// The same time, for the processes.
+    clock_us: Arc<AtomicU64>,
     /// By time, and in the order in which they were enqueued.
     actions: BTreeMap<(u64, u64), Action<'a, M>>,
     /// Numbers the actions and the commands.
@@ -79,6 +83,7 @@ impl<'a, M: Simulated> World<'a, M> {
             rng,
             plan,
             now_us: 0,
+            clock_us: Arc::default(),
             actions: BTreeMap::new(),
             counter: 0,
             machines: BTreeMap::new(),
@@ -98,6 +103,7 @@ impl<'a, M: Simulated> World<'a, M> {
         while self.change.is_some() || !self.members.is_subset(&self.recovered) {
             let ((at_us, _), action) = self.actions.pop_first().expect("the clients never stop");
             self.now_us = at_us;
+            self.clock_us.store(at_us, Ordering::Relaxed);
             let checked = if at_us > END_US {
                 let members = &self.members;
                 let change = self.change;
@@ -163,7 +169,8 @@ impl<'a, M: Simulated> World<'a, M> {
             false => BootMode::Join { cluster_id, node_id },
         };
         let disk = self.machine(id).disk.reopened();
-        let process = Process::start(id, mode, disk, &self.plan, &mut self.rng);
+        let process =
+            Process::start(id, mode, disk, &self.plan, &mut self.rng, self.clock_us.clone());
         let process =
             process.map_err(|error| Violation(format!("replica {id} doesn't start: {error}")))?;
         self.machine(id).process = Some(process);
@@ -247,6 +254,7 @@ impl<'a, M: Simulated> World<'a, M> {
         let id = self.any_machine();
         let number = self.counter;
         let before = self.history.acknowledged;
+        self.history.note_call(number, self.now_us);
         let command = self.rng.chance(600).then(|| (self.simulation.command)(&mut self.rng));
         self.touch(id, |process| {
             let service = process.service.clone();
@@ -343,7 +351,7 @@ impl<'a, M: Simulated> World<'a, M> {
         let messages = process.transport.0.take();
         let effects = process.effects.take();
         let due = process.take_due();
-        self.history.check_applications()?;
+        self.history.check_applications(self.now_us)?;
         state.into_iter().try_for_each(|(index, state)| self.history.check_state(index, state))?;
         ended.into_iter().try_for_each(|ended| self.end_task(id, ended))?;
         messages.into_iter().for_each(|message| self.send_message(message));
