@@ -4,7 +4,7 @@ import re
 import sys
 from pathlib import Path
 
-CONSTANT = re.compile(r"((?:/// .*\n)+)pub const (\w+): \w+ = (.+);\n")
+CONSTANT = re.compile(r"((?:/// .*\n)+)pub const (\w+): \S+ = ([^;]+);\n")
 
 
 def translate(path: Path) -> str:
@@ -19,7 +19,8 @@ def translate(path: Path) -> str:
     module = f'"""Generated from crates/pure/proto/src/{path.name} by generate.sh."""\n'
     for comment, name, value in CONSTANT.findall(rust):
         text = "\n".join(line[len("/// ") :] for line in comment.splitlines())
-        module += f'\n{name} = {value}\n"""{text}"""\n'
+        expression = value.removeprefix("&")  # a slice becomes a list
+        module += f'\n{name} = {expression}\n"""{text}"""\n'
     return module
 
 

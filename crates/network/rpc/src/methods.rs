@@ -159,6 +159,8 @@ methods! {
 
     SUBMIT_JOB [Submit, audited]: Unary "/raftgrid.v1.JobService/Submit"
         (SubmitJobRequest) -> SubmitJobResponse;
+    READ_JOB_FILE [Submit]: Unary "/raftgrid.v1.JobService/ReadFile"
+        (ReadJobFileRequest) -> ReadJobFileResponse;
     GET_JOB [Read]: Unary "/raftgrid.v1.JobService/Get"
         (GetJobRequest) -> GetJobResponse;
     LIST_JOBS [Read]: Unary "/raftgrid.v1.JobService/List"

@@ -41,7 +41,7 @@ use crate::schedules::Schedules;
 use crate::shards::Shards;
 use crate::step_context::StepContext;
 use crate::time_limits::TimeLimits;
-use crate::types::{Action, Input, Millis, Outage};
+use crate::types::{Action, Explanation, Input, Millis, Outage};
 use crate::view::{Touched, View, number};
 use crate::{arrays, jobs};
 
@@ -304,10 +304,7 @@ impl Controllers {
                 }
             }
             Input::Explain { ticket, task_id } => {
-                let explanation = self.scheduler.explain(context, &self.liveness, &task_id);
-                let explanation = explanation
-                    .or_else(|| self.rounds.explain(context.view, &task_id))
-                    .map(Box::new);
+                let explanation = self.explain(context, &task_id).map(Box::new);
                 actions.push(Action::Explained { ticket, explanation });
             }
             Input::KvLease { ticket, lease, renew } => {
@@ -318,6 +315,18 @@ impl Controllers {
                 self.rounds.on_aggregated(context.now, context.view, &job_id, round, result);
             }
         }
+    }
+
+    fn explain(&mut self, context: &StepContext<'_>, task_id: &str) -> Option<Explanation> {
+        let (_, row) = context.view.task_by_id(task_id)?;
+        if row.open_epoch == 0 {
+            return self.scheduler.explain(context, &self.liveness, task_id);
+        }
+        let of_round = self.rounds.explain(context.view, task_id);
+        if !self.scheduler.is_node_wanted(context.view, row) {
+            return of_round;
+        }
+        Some(Explanation { is_node_wanted: true, ..of_round.unwrap_or_default() })
     }
 
     /// Runs every controller once and returns the earliest timer. Heartbeats come first, so that a

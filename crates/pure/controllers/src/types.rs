@@ -87,6 +87,9 @@ pub struct Explanation {
     pub quota: Option<OverQuota>,
     /// Whether no registered node could ever run the task.
     pub never: bool,
+    /// For a task with a lease: whether its node could run a waiting task, other than a new one of
+    /// its own job.
+    pub is_node_wanted: bool,
 }
 
 /// The time of a lease of the etcd API.

@@ -13,6 +13,7 @@ pub mod groups;
 mod job_phases;
 pub mod limits;
 pub mod outputs;
+pub mod packing_rules;
 pub mod pins;
 pub mod platforms;
 pub mod round_times;

@@ -143,3 +143,12 @@ pub const STORING_MS_MAX: u64 = 30 * 60 * 1_000;
 
 /// Different chunks in one snapshot of a checkpoint folder. Each file has at least one.
 pub const SNAPSHOT_CHUNKS_MAX: usize = 16_384;
+
+/// Bytes of a job file that a client sends, together with its settings.
+pub const SENT_JOB_FILE_BYTES_MAX: usize = 1 << 20;
+/// The label of a Python executor's runners. Its value is the executor's name.
+pub const EXECUTOR_LABEL: &str = "raftgrid.executor";
+/// Types of exceptions that are counted for an executor.
+pub const EXECUTOR_EXCEPTIONS_MAX: usize = 8;
+/// Tasks of a dag. One command creates all of them.
+pub const DAG_TASKS_MAX: usize = 1_024;

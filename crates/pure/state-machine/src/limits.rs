@@ -83,8 +83,7 @@ pub const PREFERENCE_WEIGHT_MAX: u32 = 100;
 
 // Jobs
 
-/// Tasks of a dag. One command creates all of them.
-pub const DAG_TASKS_MAX: usize = 1_024;
+pub use raftgrid_proto::limits::DAG_TASKS_MAX;
 /// Dependencies between the tasks of a dag.
 pub const DAG_EDGES_MAX: usize = 8_192;
 /// Bytes of the name of a task in a dag. Its id is `<job>/<name>`.

@@ -28,6 +28,7 @@ mod calls;
 mod config;
 mod context;
 mod etcd;
+mod executors;
 mod failure;
 pub mod limits;
 mod metrics;

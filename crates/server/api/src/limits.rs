@@ -203,3 +203,8 @@ const _: () = assert!(PROPOSAL_BYTES_MAX < COMMAND_BYTES_MAX);
 const _: () = assert!((FORWARDED_POLL_WAIT_MS_MAX as u64) < FORWARD_TIMEOUT.as_secs() * 1_000);
 const _: () = assert!(LOG_APPEND_BYTES_MAX as u64 <= LOG_TAIL_BYTES);
 const _: () = assert!(LOG_FILE_BYTES_MAX < LOG_TOTAL_BYTES_MAX);
+
+/// Pools of a Python executor whose calls are counted.
+pub const EXECUTOR_POOLS_MAX: usize = 64;
+/// Jobs of a Python executor among which one is chosen for lists.
+pub const EXECUTOR_JOBS_MAX: usize = 256;

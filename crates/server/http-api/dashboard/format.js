@@ -50,7 +50,8 @@ export function ago(ms) {
 export const jobDuration = (job) => duration((job.finishedAtMs ?? Date.now()) - job.createdAtMs);
 
 /** Returns the type of a job, such as `train` or `python sweep`. */
-export function jobKind({ spec = {} }) {
+export function jobKind({ spec = {}, calls }) {
+  if (calls) return 'executor';
   const type = spec.type === 'training' ? 'train' : spec.type;
   return [type, spec.sweep ? 'sweep' : spec.array && 'array'].filter(Boolean).join(' ');
 }

@@ -52,6 +52,7 @@ pub const FILES: &[File] = &[
     site_file!("/waiting.js", SCRIPT),
     site_file!("/widgets.js", SCRIPT),
     site_file!("/pages/artifacts.js", SCRIPT),
+    site_file!("/pages/calls.js", SCRIPT),
     site_file!("/pages/compare.js", SCRIPT),
     site_file!("/pages/definition.js", SCRIPT),
     site_file!("/pages/failure-list.js", SCRIPT),

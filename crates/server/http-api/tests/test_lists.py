@@ -1,6 +1,8 @@
 """The order, filters and states of jobs, tasks and nodes."""
 
 import re
+import subprocess
+import sys
 
 from browsing import button, choose, fact, row, visit
 from playwright.sync_api import expect
@@ -123,3 +125,22 @@ def test_a_node_shows_its_gpus_until_it_is_gone(page, cluster, gpu_worker):
     choose(page, "Gone")
     expect(names(page)).to_have_text(["gpu-1"])
     expect(page.locator("td .badge")).to_have_text("gone")
+
+
+CALLS = """
+import raftgrid
+with raftgrid.Executor("features", max_workers=1) as executor:
+    for view in executor, executor.options(env={"A": "b"}):
+        [view.submit(divmod, 1, number).exception() for number in (0, 1, 2)]
+"""
+
+
+def test_an_executor_is_one_row_with_its_calls_and_their_exceptions(page, cluster):
+    environment = {**cluster.environment, "RAFTGRID_ENDPOINTS": ",".join(cluster.endpoints)}
+    subprocess.run([sys.executable, "-c", CALLS], env=environment, check=True)
+    visit(page, cluster, "jobs?search=features")
+    expect(names(page)).to_have_count(1)
+    expect(row(page, "executor")).to_contain_text("0 running, 4 finished, 2 failed (ZeroDivision")
+    names(page).click()
+    expect(fact(page, "Failed calls")).to_have_text("2")
+    expect(page.locator("main")).to_contain_text("by zero (2 in all)")

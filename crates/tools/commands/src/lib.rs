@@ -13,5 +13,6 @@ pub mod global_options;
 pub mod job;
 mod limits;
 pub mod local;
+mod packing;
 pub mod plots;
 pub mod task;

@@ -86,6 +86,12 @@ impl fmt::Display for Failure {
     }
 }
 
+impl From<raftgrid_job_files::Error> for Failure {
+    fn from(error: raftgrid_job_files::Error) -> Self {
+        Failure::usage(error.cause, error.hint)
+    }
+}
+
 impl From<ClientError> for Failure {
     #[expect(clippy::too_many_lines, reason = "a table with a message and a hint for each error")]
     fn from(error: ClientError) -> Self {

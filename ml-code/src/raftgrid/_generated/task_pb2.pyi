@@ -253,7 +253,7 @@ class ExplainTaskRequest(_message.Message):
     def __init__(self, task_id: _Optional[str] = ...) -> None: ...
 
 class ExplainTaskResponse(_message.Message):
-    __slots__ = ("task_id", "summary", "reasons", "queue", "position", "gang_members", "gang_fit", "never", "timeline", "round_problem", "measurement")
+    __slots__ = ("task_id", "summary", "reasons", "queue", "position", "gang_members", "gang_fit", "never", "timeline", "round_problem", "measurement", "is_node_wanted")
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     SUMMARY_FIELD_NUMBER: _ClassVar[int]
     REASONS_FIELD_NUMBER: _ClassVar[int]
@@ -265,6 +265,7 @@ class ExplainTaskResponse(_message.Message):
     TIMELINE_FIELD_NUMBER: _ClassVar[int]
     ROUND_PROBLEM_FIELD_NUMBER: _ClassVar[int]
     MEASUREMENT_FIELD_NUMBER: _ClassVar[int]
+    IS_NODE_WANTED_FIELD_NUMBER: _ClassVar[int]
     task_id: str
     summary: str
     reasons: _containers.RepeatedScalarFieldContainer[str]
@@ -276,7 +277,8 @@ class ExplainTaskResponse(_message.Message):
     timeline: _containers.RepeatedCompositeFieldContainer[TimelineEvent]
     round_problem: str
     measurement: _types_pb2.Measurement
-    def __init__(self, task_id: _Optional[str] = ..., summary: _Optional[str] = ..., reasons: _Optional[_Iterable[str]] = ..., queue: _Optional[str] = ..., position: _Optional[int] = ..., gang_members: _Optional[int] = ..., gang_fit: _Optional[int] = ..., never: bool = ..., timeline: _Optional[_Iterable[_Union[TimelineEvent, _Mapping]]] = ..., round_problem: _Optional[str] = ..., measurement: _Optional[_Union[_types_pb2.Measurement, _Mapping]] = ...) -> None: ...
+    is_node_wanted: bool
+    def __init__(self, task_id: _Optional[str] = ..., summary: _Optional[str] = ..., reasons: _Optional[_Iterable[str]] = ..., queue: _Optional[str] = ..., position: _Optional[int] = ..., gang_members: _Optional[int] = ..., gang_fit: _Optional[int] = ..., never: bool = ..., timeline: _Optional[_Iterable[_Union[TimelineEvent, _Mapping]]] = ..., round_problem: _Optional[str] = ..., measurement: _Optional[_Union[_types_pb2.Measurement, _Mapping]] = ..., is_node_wanted: bool = ...) -> None: ...
 
 class TimelineEvent(_message.Message):
     __slots__ = ("at_ms", "what", "attempt", "node_id", "detail")

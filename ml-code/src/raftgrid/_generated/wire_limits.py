@@ -180,3 +180,15 @@ STORING_MS_MAX = 30 * 60 * 1_000
 
 SNAPSHOT_CHUNKS_MAX = 16_384
 """Different chunks in one snapshot of a checkpoint folder. Each file has at least one."""
+
+SENT_JOB_FILE_BYTES_MAX = 1 << 20
+"""Bytes of a job file that a client sends, together with its settings."""
+
+EXECUTOR_LABEL = "raftgrid.executor"
+"""The label of a Python executor's runners. Its value is the executor's name."""
+
+EXECUTOR_EXCEPTIONS_MAX = 8
+"""Types of exceptions that are counted for an executor."""
+
+DAG_TASKS_MAX = 1_024
+"""Tasks of a dag. One command creates all of them."""

@@ -76,6 +76,14 @@ impl Planner {
         answer
     }
 
+    /// Returns the first waiting tasks of each shape that would fit on the node if it were empty.
+    pub(super) fn waiting_for(&self, node: &Node) -> impl Iterator<Item = u64> {
+        let fits = |shape: &&Shape| predicates::capacity_for(&shape.task, node) > 0;
+        let shapes = self.shapes.iter().filter(|shape| !shape.waiting.is_empty()).filter(fits);
+        let ranks = shapes.flat_map(|shape| shape.waiting.iter().take(EXPLAINED_POSITION_MAX));
+        ranks.map(|(_, task)| *task)
+    }
+
     fn explain_position(&self, row: &TaskRow, shape: &Shape, answer: &mut Explanation) {
         let unit = match shape.gang {
             Some((job, _)) => self.gangs.unit(job),

@@ -369,6 +369,18 @@ impl Scheduler {
         Some(answer)
     }
 
+    /// Returns whether the node of a task with a lease could run a waiting task. Tasks of its own
+    /// job count only if they have work to continue.
+    pub(crate) fn is_node_wanted(&self, view: &View, holder: &TaskRow) -> bool {
+        let Some(node) = view.nodes.get(&holder.get_task().assigned_node_id) else { return false };
+        let is_new_sibling = |row: &TaskRow| {
+            let is_sibling = row.job_sequence != 0 && row.job_sequence == holder.job_sequence;
+            is_sibling && row.get_task().attempt == 0
+        };
+        let waiting = self.planner.waiting_for(node.get_node());
+        waiting.filter_map(|task| view.tasks.get(&task)).any(|row| !is_new_sibling(row))
+    }
+
     pub(crate) fn next_wake(&self, context: &StepContext<'_>) -> Option<Millis> {
         let backoff_end = self.backoffs.next().map(|at| context.local(at));
         let more = self.more.then_some(context.now);

@@ -99,7 +99,7 @@ targets! {
     WhoamiRequest, StatRequest => |_| [];
     StateRequest, StatsRequest, MembersRequest, LeaderRequest, SnapshotRequest, VerifyLeaderRequest
         => |_| [];
-    BarrierRequest, SetTimeRequest, BackupRequest => |_| [];
+    BarrierRequest, SetTimeRequest, BackupRequest, ReadJobFileRequest => |_| [];
 
     SubmitTaskRequest => |it| [named("task", &it.task_id), named("request", &it.request_id)];
     GetTaskRequest, CancelTaskRequest, RetryTaskRequest, SuspendTaskRequest, ResumeTaskRequest,

@@ -5,18 +5,19 @@ use std::sync::Arc;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods;
 
-use super::watch;
+use super::{job_file, watch};
 use crate::calls::{propose, read, read_at};
 use crate::context::Context;
 use crate::failure::{Answer, not_found};
 use crate::serving::router::Router;
 use crate::shared::Core;
 use crate::validation::{fail_fast, inputs, validate};
-use crate::views;
+use crate::{executors, views};
 
 pub(crate) fn register(router: Router) -> Router {
     router
         .unary(&methods::SUBMIT_JOB, submit)
+        .unary(&methods::READ_JOB_FILE, job_file::read_file)
         .unary(&methods::GET_JOB, get)
         .unary(&methods::LIST_JOBS, list)
         .unary(&methods::CANCEL_JOB, cancel)
@@ -79,6 +80,7 @@ async fn get(core: Arc<Core>, _: Context, request: GetJobRequest) -> Answer<GetJ
         response.job = row.job;
         views::set_waiting(response.mut_job(), waiting_task);
         response.mut_job().elements = elements.into();
+        executors::add_calls(&*view.rows, response.mut_job())?;
         response.set_found(true);
     }
     response.set_read_position(view.position);
@@ -94,11 +96,12 @@ async fn list(
     let view = read(&core, request.get_consistency()).await?;
     let rows = view.rows.clone();
     let group = context.group().map(str::to_owned);
-    let is_slow = request.with_waiting;
-    let page = move || {
-        views::jobs(&*rows, group.as_deref(), validate::page(request.get_limit()), &request)
+    let page = move || -> Answer<_> {
+        let limit = validate::page(request.get_limit());
+        let (jobs, next) = views::jobs(&*rows, group.as_deref(), limit, &request)?;
+        Ok((executors::one_job_each(&*rows, jobs)?, next))
     };
-    let (jobs, next) = if is_slow { core.data_pool.run(page).await?? } else { page()? };
+    let (jobs, next) = core.data_pool.run(page).await??;
     let mut response = ListJobsResponse::new();
     response.set_jobs(jobs.into());
     response.set_next_page_token(next);

@@ -6,6 +6,7 @@ pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod health;
 pub(crate) mod job;
+mod job_file;
 pub(crate) mod kv;
 pub(crate) mod logs;
 pub(crate) mod ml;

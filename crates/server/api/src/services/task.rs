@@ -257,11 +257,15 @@ async fn explain(
         views::explain_task(&*view.rows, task_id)?.ok_or_else(|| not_found("task", task_id))?;
     let row = views::task_row(&*view.rows, task_id)?.unwrap_or_default();
     if row.get_task().get_status() != TaskStatus::PENDING {
-        if row.ready {
-            // Only the leader knows why the round of a trainer isn't committed.
+        if row.open_epoch != 0 {
+            // Only the leader knows why a trainer's round isn't committed, and which tasks wait.
             let from_leader =
                 ask(|done| core.ports.leader.explain(task_id.to_owned(), done)).await?;
-            explanation.round_problem = from_leader.unwrap_or_default().summary;
+            let from_leader = from_leader.unwrap_or_default();
+            explanation.is_node_wanted = from_leader.is_node_wanted;
+            if row.ready {
+                explanation.round_problem = from_leader.summary;
+            }
         }
         return Ok(explanation);
     }

@@ -29,6 +29,7 @@ import {
   tiles,
   time,
 } from '../widgets.js';
+import { callTiles, exceptions } from './calls.js';
 import { definition, result } from './definition.js';
 import { sweep } from './sweep.js';
 import { taskLog } from './task-log.js';
@@ -53,9 +54,10 @@ export function jobPage(live, { id, query }) {
   function show(job) {
     if (number(job.revision) >= number(newest?.revision)) newest = job;
     const { status } = newest.phase === read.job.phase ? read.job : newest;
-    const shown = { ...newest, status, waiting: read.job.waiting };
+    const shown = { ...newest, status, waiting: read.job.waiting, calls: read.job.calls };
     const figures = numbers(shown, roundMs, failures);
     update(summary, top(shown), problem(shown, read.round), figures, advice(shown));
+    if (shown.calls?.exceptions) summary.append(exceptions(shown.calls));
     update(about, definition(shown), (shown.resultJson || shown.spec.train) && result(shown));
   }
 
@@ -65,7 +67,7 @@ export function jobPage(live, { id, query }) {
   }
 
   function parts(job) {
-    if (job.elements) return [sweep(live, query, () => read.job), about];
+    if (job.elements && !job.calls) return [sweep(live, query, () => read.job), about];
     const { progress, ledger } = job.spec.train ? training(live, query, job, onProgress) : {};
     // The steps of a dag have nothing in common, so no log stands for the job.
     const first = job.spec.type !== 'dag' && read.tasks[0];
@@ -196,6 +198,7 @@ function numbers(job, roundMs, failures) {
     jobDuration(job),
     hasJobEnded(job) ? 'from submission to end' : 'since submission',
   ];
+  if (job.calls) return tiles(callTiles(job.calls));
   if (train) {
     return tiles([
       ['Rounds', count(job.roundsCommitted), roundLimit(job, roundMs)],

@@ -5,6 +5,7 @@ import { pagedTable } from '../paged-table.js';
 import { hasJobEnded, jobState, stateBadge } from '../states.js';
 import { withWaiting } from '../waiting.js';
 import { bar, card, code, detail, empty, heading, link, muted, time } from '../widgets.js';
+import { callSummary } from './calls.js';
 import { compareLink } from './compare.js';
 import { hasRoundLimit } from '../rounds.js';
 
@@ -43,7 +44,8 @@ function firstMetric(job) {
 
 function name(job) {
   const reason = job.waiting?.summary ?? (jobState(job) !== 'cancelled' && job.reason);
-  return [link('jobs', job.jobId), detail([job.principal, reason].filter(Boolean).join(' · '))];
+  const details = [job.principal, job.calls && callSummary(job.calls), reason];
+  return [link('jobs', job.jobId), detail(details.filter(Boolean).join(' · '))];
 }
 
 export const JOB_COLUMNS = [

@@ -21,5 +21,6 @@ pub(crate) fn to_response(task_id: String, explanation: Explanation) -> ExplainT
     response.set_gang_members(members);
     response.set_gang_fit(fit);
     response.set_never(explanation.never);
+    response.set_is_node_wanted(explanation.is_node_wanted);
     response
 }

@@ -74,7 +74,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     // Implements the replica's `Peers`.
     ("peer-rpc", &["proto", "rpc", "raft-driver", "transport", "replica"]),
     // Gets rows from replica's trait `Reads`, and decodes them with the views of manifest.
-    ("api", &["proto", "rpc", "replica", "state-machine", "torchft-quorum", "os"]),
+    ("api", &["proto", "rpc", "replica", "state-machine", "torchft-quorum", "job-files", "os"]),
     // Forwards calls of torchft to the leader.
     ("torchft-lighthouse", &["proto", "rpc", "client", "torchft-quorum"]),
     // Serves data that its caller provides.
@@ -148,7 +148,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "tcp-proxy",
         ],
     ),
-    ("terminal", &["client", "os"]),
+    ("terminal", &["client", "job-files", "os"]),
     (
         "commands",
         &[
@@ -169,7 +169,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "terminal",
         ],
     ),
-    ("job-files", &["config", "proto", "terminal"]),
+    ("job-files", &["config", "proto"]),
     (
         "backup",
         &[

@@ -6,13 +6,14 @@ use std::path::Path;
 
 use raftgrid_base::hex;
 use raftgrid_client::{Client, Upload};
-use raftgrid_job_files::credentials;
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::outputs::FOLDER_KIND;
 use raftgrid_proto::v1::PutArtifactResponse;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::{Output, Progress};
 use sha2::{Digest, Sha256};
+
+use crate::packing::credentials;
 
 /// Sets the kind of `upload`.
 pub(crate) fn put(

@@ -9,8 +9,8 @@ use raftgrid_terminal::output::ago;
 use serde_json::Value;
 use structopt::StructOpt;
 
-use super::job_json;
 use super::round_count::with_limit;
+use super::{calls, job_json};
 use crate::context::Context;
 
 const PHASES: &[&str] = &[
@@ -111,13 +111,15 @@ fn row(job: &Job) -> Vec<String> {
         true => with_limit(job.rounds_committed, "/", train.rounds),
         false => String::new(),
     };
+    let mut reasons = Vec::from_iter(job.calls.as_ref().map(calls::summary));
+    reasons.extend((!job.reason.is_empty()).then(|| job.reason.clone()));
     vec![
         job.get_job_id().to_owned(),
-        job.get_spec().get_field_type().to_owned(),
+        calls::job_type(job).to_owned(),
         job.status.clone(),
         rounds,
         job.principal.clone(),
         ago(job.get_created_at_ms() / 1_000),
-        job.get_reason().to_owned(),
+        reasons.join("; "),
     ]
 }

@@ -1,6 +1,7 @@
 //! `gridctl job`: jobs and their progress.
 
 pub mod audit;
+mod calls;
 mod drawing;
 pub mod flower;
 mod goodput;
@@ -212,9 +213,9 @@ pub(crate) fn wait(context: &Context, client: &Client, name: &str) -> Result<()>
 
 pub(crate) fn job_json(job: &JobMessage) -> Value {
     let train = job.get_spec().get_train();
-    json!({
+    let mut json = json!({
         "job": job.get_job_id(),
-        "type": job.get_spec().get_field_type(),
+        "type": calls::job_type(job),
         "phase": job.status,
         "reason": job.get_reason(),
         "owner": job.get_principal(),
@@ -244,7 +245,11 @@ pub(crate) fn job_json(job: &JobMessage) -> Value {
         "all_rounds_ms": round_times::json(job.total_round_times.as_ref()),
         "goodput": goodput::json(job),
         "elements": elements_json(job),
-    })
+    });
+    if let Some(calls) = job.calls.as_ref() {
+        json["calls"] = calls::json(calls);
+    }
+    json
 }
 
 /// Returns null if the job is not an array.
@@ -313,7 +318,7 @@ fn show(context: &Context, response: &GetJobResponse, waits: String) {
     json["tasks"] = Value::Array(response.get_tasks().iter().map(task_table::json).collect());
     let mut pairs = vec![
         ("job", job.get_job_id().to_owned()),
-        ("type", job.get_spec().get_field_type().to_owned()),
+        ("type", calls::job_type(job).to_owned()),
         ("phase", job.status.clone()),
         ("reason", job.get_reason().to_owned()),
         ("waits", waits),
@@ -325,6 +330,7 @@ fn show(context: &Context, response: &GetJobResponse, waits: String) {
         pairs.extend(goodput::lines(job));
     }
     pairs.extend(checkpoints::lines(response.checkpoints.as_ref()));
+    pairs.extend(job.calls.iter().flat_map(calls::lines));
     if let Some(counts) = job.elements.as_ref() {
         let waiting = counts.get_waiting();
         let running = counts.get_running();
@@ -334,7 +340,7 @@ fn show(context: &Context, response: &GetJobResponse, waits: String) {
             "{}: {waiting} waiting, {running} running, {completed} completed, {failed} failed",
             counts.get_count()
         );
-        pairs.push(("elements", text));
+        pairs.push((if job.has_calls() { "runners" } else { "elements" }, text));
     }
     pairs.push(("result", brief(job.get_result_json())));
     context.output.show_one(pairs, &json);

@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 
 use super::rerun::next_name;
 use super::rounds::phase_in_words;
-use raftgrid_job_files::bundle::Bundle;
+use crate::packing::bundle::Bundle;
 
 /// Differences that an error names.
 const NAMED_MAX: usize = 4;
@@ -145,7 +145,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use raftgrid_job_files::bundle;
+    use crate::packing::bundle;
 
     #[test]
     fn changed_new_and_missing_files_are_named() {

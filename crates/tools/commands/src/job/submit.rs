@@ -13,8 +13,8 @@ use structopt::StructOpt;
 use super::upload::{show_files, upload};
 use super::{name_conflict, schedule};
 use crate::context::Context;
+use crate::packing::bundle::Bundle;
 use raftgrid_job_files::JobFile;
-use raftgrid_job_files::bundle::Bundle;
 
 #[derive(Clone, Debug, StructOpt)]
 pub struct Submit {
@@ -240,5 +240,5 @@ fn by_flags(
         section.insert("args".to_owned(), rest.to_vec().into());
     }
     table.insert(job_type.to_owned(), section.into());
-    raftgrid_job_files::parse(&table.to_string(), Path::new("."), settings)
+    Ok(raftgrid_job_files::parse(&table.to_string(), Path::new("."), settings)?)
 }

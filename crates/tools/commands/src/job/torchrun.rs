@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use raftgrid_client::Client;
-use raftgrid_job_files::{JobFile, bundle};
+use raftgrid_job_files::{JobFile, folder_of};
 use raftgrid_proto::v1::JobSpec;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
@@ -96,7 +96,7 @@ impl Torchrun {
     /// Turns the flags into a job file, so that `--set` has the same keys.
     fn job_file(&self) -> Result<JobFile> {
         let (script, args) = self.words.split_first().expect("the script is required");
-        let folder = self.folder.as_deref().unwrap_or_else(|| bundle::folder_of(Path::new(script)));
+        let folder = self.folder.as_deref().unwrap_or_else(|| folder_of(Path::new(script)));
         let of_script = || Path::new(script).file_stem().unwrap_or_default().display().to_string();
         let file = json!({
             "name": self.name.clone().unwrap_or_else(of_script),

@@ -20,8 +20,8 @@ use super::rounds;
 use super::submit::{note_unused_gpus, submit_spec};
 use super::upload::upload;
 use crate::context::Context;
-use raftgrid_job_files::JobFile;
-use raftgrid_job_files::bundle::{self, Bundle};
+use crate::packing::bundle::Bundle;
+use raftgrid_job_files::{JobFile, folder_of};
 
 use crate::task::spec_flags::SpecFlags;
 
@@ -224,7 +224,7 @@ pub(crate) fn inputs(flags: &[String]) -> Result<BTreeMap<&str, &str>> {
 
 /// Turns the flags into a job file, so that `--set` has the same keys.
 fn job_file(args: &Train) -> Result<JobFile> {
-    let folder = args.folder.as_deref().unwrap_or_else(|| bundle::folder_of(&args.script));
+    let folder = args.folder.as_deref().unwrap_or_else(|| folder_of(&args.script));
     let inputs = inputs(&args.inputs)?;
     let mut file = json!({"type": "train", "folder": folder.display().to_string(), "train": {
         "script": args.script.display().to_string(), "args": args.args, "shards": args.shards,

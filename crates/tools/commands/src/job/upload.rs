@@ -5,8 +5,7 @@ use std::io::Cursor;
 use std::path::{Path, PathBuf};
 
 use raftgrid_client::{Client, Upload};
-use raftgrid_job_files::bundle::{self, Bundle};
-use raftgrid_job_files::{JobFile, inputs, requirements};
+use raftgrid_job_files::{JobFile, LocalFiles, inputs};
 use raftgrid_proto::v1::{JobSpec, TaskSpec};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::{Output, Progress};
@@ -14,6 +13,7 @@ use serde_json::json;
 
 use super::name_conflict::named;
 use crate::data::local_file;
+use crate::packing::bundle::{self, Bundle};
 
 /// Parts of the names of variables that usually hold a credential.
 const CREDENTIAL_WORDS: [&str; 5] = ["_TOKEN", "_SECRET", "PASSWORD", "API_KEY", "ACCESS_KEY"];
@@ -26,8 +26,8 @@ pub(crate) fn upload(
     output: Output,
 ) -> Result<Option<Bundle>> {
     let bundle = pack(file)?;
+    warn_of_credentials(file, output);
     let spec = &mut file.spec;
-    warn_of_credentials(spec, output);
     upload_inputs(client, spec, output)?;
     if let Some((bundle, folder)) = bundle.as_ref().zip(file.folder.as_deref()) {
         let upload = Upload { kind: "bundle".to_owned(), ..Upload::default() };
@@ -46,16 +46,8 @@ pub(crate) fn upload(
 
 fn pack(file: &JobFile) -> Result<Option<Bundle>> {
     let Some(folder) = &file.folder else { return Ok(None) };
-    let spec = &file.spec;
-    for lock in needed(spec, &[], folder) {
-        if let Some(package) = requirements::unlocked(&lock) {
-            return Err(Failure::new(
-                format!("{} lacks {package} of its pyproject.toml", lock.display()),
-                "uv lock",
-            ));
-        }
-    }
-    bundle::pack(folder, &needed(spec, &file.scripts, folder), &inputs::local_paths(spec)).map(Some)
+    file.check_locks(&LocalFiles)?;
+    bundle::pack(folder, &file.needed_files(), &inputs::local_paths(&file.spec)).map(Some)
 }
 
 /// Prints the files of the job's folder that `upload` would send.
@@ -77,17 +69,6 @@ pub(super) fn upload_inputs(client: &Client, spec: &mut JobSpec, output: Output)
         ids.insert(path, id);
     }
     inputs::replace::<Failure>(spec, |input| Ok(ids.get(Path::new(input)).cloned()))
-}
-
-fn tasks(spec: &JobSpec) -> impl Iterator<Item = &TaskSpec> {
-    spec.dag.iter().filter_map(|step| step.spec.as_ref()).chain(spec.task.as_ref())
-}
-
-/// The files without which no task can start.
-fn needed(spec: &JobSpec, scripts: &[PathBuf], folder: &Path) -> Vec<PathBuf> {
-    let requirements =
-        tasks(spec).map(TaskSpec::get_requirements_file).filter(|file| !file.is_empty());
-    scripts.iter().cloned().chain(requirements.map(|file| folder.join(file))).collect()
 }
 
 /// Says which folder travels, and what of it doesn't.
@@ -123,8 +104,8 @@ fn describe(bundle: &Bundle, folder: &Path, task: &TaskSpec, output: Output) {
     }
 }
 
-fn warn_of_credentials(spec: &JobSpec, output: Output) {
-    for name in tasks(spec).flat_map(|task| &task.env).map(|variable| variable.get_key()) {
+fn warn_of_credentials(file: &JobFile, output: Output) {
+    for name in file.tasks().flat_map(|task| &task.env).map(|variable| variable.get_key()) {
         if CREDENTIAL_WORDS.iter().any(|word| name.ends_with(word)) {
             output.note(format_args!(
                 "warning: all who may read the job see {name}; use gridctl secret put {name}"

@@ -21,7 +21,7 @@ use crate::context::Context;
 use crate::job::upload::upload;
 use crate::job::waiting::WaitingReasons;
 use crate::job::{self, logs};
-use raftgrid_job_files::{JobFile, bundle, requirements};
+use raftgrid_job_files::{Files, JobFile, LocalFiles, folder_of, requirements};
 use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
 
 use super::spec_flags::SpecFlags;
@@ -115,12 +115,15 @@ impl Run {
     /// Describes the task as a job without a name. Needs no cluster.
     fn job_file(&self) -> Result<JobFile> {
         let script = python_script(&self.words);
-        let folder = script.map(bundle::folder_of);
+        let folder = script.map(folder_of);
         let (task_type, task_data) = self.type_and_data(script)?;
         let task = TaskSpec {
             max_retries: self.retries,
             retries_given: true,
-            requirements_file: folder.and_then(requirements::find).unwrap_or_default().to_owned(),
+            requirements_file: folder
+                .and_then(|folder| requirements::find(&LocalFiles, folder))
+                .unwrap_or_default()
+                .to_owned(),
             ..TaskSpec::default()
         };
         let mut spec =
@@ -144,7 +147,7 @@ impl Run {
         }
         let (task_type, mut data) = match script {
             Some(script) => {
-                let script = bundle::place(script, bundle::folder_of(script))?;
+                let script = LocalFiles.place(script, folder_of(script))?;
                 ("python", json!({"script": script, "args": self.words[2..]}))
             }
             None => ("command", json!({"argv": self.words})),

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use raftgrid_job_files::{bundle, requirements};
+use raftgrid_job_files::{Files, LocalFiles, requirements};
 use raftgrid_proto::v1::TaskSpec;
 use raftgrid_terminal::failure::{Failure, Result};
 use structopt::StructOpt;
@@ -48,7 +48,7 @@ impl SpecFlags {
                         "python SCRIPT, or a job file",
                     )
                 };
-                spec.set_requirements_file(bundle::place(path, folder.ok_or_else(no_folder)?)?);
+                spec.set_requirements_file(LocalFiles.place(path, folder.ok_or_else(no_folder)?)?);
             }
             Some(path) => spec.set_requirements(fs::read_to_string(path).map_err(|error| {
                 let cause = format!("failed to read {}: {error}", path.display());

@@ -1,6 +1,6 @@
 //! Leases: renewal, expiry, revocation.
 
-use raftgrid_controllers::{Config, Heartbeat, Input};
+use raftgrid_controllers::{Action, Config, Heartbeat, Input};
 use raftgrid_proto::v1::{Phase, TaskRow, TaskStatus};
 
 use crate::steps::world::*;
@@ -235,4 +235,28 @@ fn a_leader_that_was_stopped_gives_each_lease_its_ttl_again() {
     let woke = world.now;
     assert_eq!(expired(&world.step(vec![])), vec![]);
     assert_eq!(expired(&world.at(woke + ttl())), vec![("task-1".to_owned(), 1_000)]);
+}
+
+#[test]
+fn a_node_is_wanted_for_a_waiting_task_that_could_run_there() {
+    let is_wanted = |job_sequence: u64, attempt: u32, gpus: u32| {
+        let mut world = World::settled();
+        // The leader hasn't heard from it, so the task stays in the queue.
+        world.node("node-0");
+        world.job(&train_job(0.0));
+        world.task(TaskRow { job_sequence: 1, ..running(1, "node-0", 1_000) });
+        let mut waiting = TaskRow { job_sequence, ..pending(2) };
+        waiting.mut_task().mut_spec().mut_resources().gpus = gpus;
+        waiting.mut_task().attempt = attempt;
+        world.task(waiting);
+        let actions = world.step(vec![Input::Explain { ticket: 1, task_id: "task-1".into() }]);
+        actions.iter().any(|action| match action {
+            Action::Explained { explanation: Some(why), .. } => why.is_node_wanted,
+            _ => false,
+        })
+    };
+    assert!(is_wanted(0, 0, 0));
+    assert!(!is_wanted(1, 0, 0), "it is a new task of the same job");
+    assert!(is_wanted(1, 1, 0), "it has lost its node");
+    assert!(!is_wanted(0, 0, 8), "the node has no GPU");
 }

@@ -2,7 +2,8 @@
 
 use raftgrid_config::size;
 use raftgrid_proto::v1::{Constraint, Operator, Preference};
-use raftgrid_terminal::failure::{Failure, Result};
+
+use crate::error::{Error, Result};
 
 const SIGNS: [(&str, Operator); 4] = [
     ("!=", Operator::OP_NOT_EQUAL),
@@ -15,7 +16,7 @@ const SIGNS: [(&str, Operator); 4] = [
 /// key that ends in `_bytes` may have a unit. `place` names the flag or key in errors.
 pub fn constraint(place: &str, text: &str) -> Result<Constraint> {
     let wrong = |why: &str| {
-        Failure::usage(format!("{place} {text} {why}"), "region=eu, or gpu_memory_bytes>=40GiB")
+        Error::new(format!("{place} {text} {why}"), "region=eu, or gpu_memory_bytes>=40GiB")
     };
     let split = SIGNS.iter().find_map(|(sign, operator)| {
         let (key, value) = text.split_once(sign)?;

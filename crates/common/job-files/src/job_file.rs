@@ -1,24 +1,31 @@
 //! Reads job files (TOML) into the messages of the API.
 
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
+use raftgrid_proto::limits::{DAG_TASKS_MAX, TASK_DATA_BYTES_MAX};
 use raftgrid_proto::task_types::TRAINING;
 use raftgrid_proto::v1::{
     ArraySpec, CheckpointSpec, DagEdge, DagTask, Dependency, GangSpec, JobSpec, Label, Schedule,
     SweepParameter, TaskSpec, TrainSpec,
 };
-use raftgrid_terminal::failure::{Failure, Result};
 use serde::Serialize;
 use serde_json::{Map, Value as Json, json};
 use toml::{Table, Value};
 
-use crate::{bundle, constraints, inputs, keys, requirements};
+use crate::error::{Error, Result};
+use crate::files::{Files, LocalFiles, folder_of};
+use crate::{constraints, inputs, keys, requirements};
 
 /// Bytes of a job file.
 const JOB_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// Sections around the key of a setting. Deeper tables could overflow the stack.
+const SETTING_DEPTH_MAX: usize = 32;
+/// Bytes of a path. Each step of a dag copies some paths.
+const PATH_BYTES_MAX: usize = 4_096;
 const HINT: &str = "the tables in docs/reference/job-files.md";
 
 /// A job, before its scripts are packed. Its JSON has the names that the scripts have in their
@@ -34,11 +41,37 @@ pub struct JobFile {
     pub schedule: Option<Schedule>,
 }
 
+impl JobFile {
+    /// Returns the specs of all tasks.
+    pub fn tasks(&self) -> impl Iterator<Item = &TaskSpec> {
+        self.spec.dag.iter().filter_map(|step| step.spec.as_ref()).chain(self.spec.task.as_ref())
+    }
+
+    /// Returns the paths of the files without which no task can start.
+    pub fn needed_files(&self) -> Vec<PathBuf> {
+        let Some(folder) = &self.folder else { return Vec::new() };
+        let names = self.tasks().map(TaskSpec::get_requirements_file);
+        let requirements = names.filter(|name| !name.is_empty()).map(|name| folder.join(name));
+        Vec::from_iter(BTreeSet::from_iter(self.scripts.iter().cloned().chain(requirements)))
+    }
+
+    /// Fails if a task would get the packages of a lock file that is out of date.
+    pub fn check_locks(&self, files: &dyn Files) -> Result<()> {
+        for lock in self.needed_files() {
+            if let Some(package) = requirements::unlocked(files, &lock) {
+                let cause = format!("{} lacks {package} of its pyproject.toml", lock.display());
+                return Err(Error::new(cause, "uv lock"));
+            }
+        }
+        Ok(())
+    }
+}
+
 /// Reads a file, or standard input if `path` is `-`. `settings` are KEY=VALUE and replace values of
 /// the file.
 pub fn read(path: &Path, settings: &[String]) -> Result<JobFile> {
     let unreadable = |cause: String| {
-        Failure::new(
+        Error::new(
             format!("failed to read job file {}: {cause}", path.display()),
             "gridctl job submit FILE.toml",
         )
@@ -54,10 +87,10 @@ pub fn read(path: &Path, settings: &[String]) -> Result<JobFile> {
         return Err(unreadable(format!("it has more than {} MiB", JOB_FILE_BYTES_MAX >> 20)));
     }
     let text = String::from_utf8(bytes).map_err(|error| unreadable(error.to_string()))?;
-    let folder =
-        path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    parse(&text, folder, settings)
-        .map_err(|failure| if is_stdin { failure } else { failure.about(path.display()) })
+    parse(&text, folder_of(path), settings).map_err(|error| match is_stdin {
+        true => error,
+        false => Error { cause: format!("{}: {}", path.display(), error.cause), ..error },
+    })
 }
 
 /// Reads at most one byte more than a job file may have.
@@ -69,9 +102,21 @@ fn read_limited(source: impl Read) -> std::io::Result<Vec<u8>> {
 
 /// `folder` is where the scripts are.
 pub fn parse(text: &str, folder: &Path, settings: &[String]) -> Result<JobFile> {
+    parse_with(&LocalFiles, text, folder, settings)
+}
+
+/// Like [`parse`], for a job whose folder is in `files`.
+pub fn parse_with(
+    files: &dyn Files,
+    text: &str,
+    folder: &Path,
+    settings: &[String],
+) -> Result<JobFile> {
     let file = read_keys(text, settings)?;
-    let root = file.folder.map(|root| folder.join(root));
-    let mut scripts = Scripts { folder, root, paths: Vec::new() };
+    check_steps(&file)?;
+    let root = file.folder.map(|root| join(folder, &root)).transpose()?;
+    let project_file = OnceCell::new();
+    let mut scripts = Scripts { files, folder, root, paths: Vec::new(), project_file };
     let mut spec = JobSpec {
         name: file.name.unwrap_or_default(),
         field_type: file.job_type,
@@ -112,7 +157,7 @@ pub fn parse(text: &str, folder: &Path, settings: &[String]) -> Result<JobFile> 
     spec.task = task.map(|task| task_spec(task, &mut scripts)).transpose()?.into();
     inputs::keep_within_run(&mut spec);
     inputs::anchor(&mut spec, folder)
-        .map_err(|error| Failure::new(format!("failed to find the inputs: {error}"), ""))?;
+        .map_err(|error| Error::new(format!("failed to find the inputs: {error}"), HINT))?;
     let schedule = file.schedule.map(schedule);
     Ok(JobFile {
         spec,
@@ -122,26 +167,45 @@ pub fn parse(text: &str, folder: &Path, settings: &[String]) -> Result<JobFile> 
     })
 }
 
+/// The cluster checks this, too, but only after the steps have cost time and memory here.
+fn check_steps(file: &keys::File) -> Result<()> {
+    match file.dag.as_ref().map_or(0, |dag| dag.len()) {
+        ..=DAG_TASKS_MAX => Ok(()),
+        count => Err(Error::new(
+            format!("the dag has {count} tasks, more than {DAG_TASKS_MAX}"),
+            "an array, or several jobs",
+        )),
+    }
+}
+
+fn join(folder: &Path, name: &str) -> Result<PathBuf> {
+    let path = folder.join(name);
+    if path.as_os_str().len() > PATH_BYTES_MAX {
+        return Err(Error::new(format!("a path has more than {PATH_BYTES_MAX} bytes"), HINT));
+    }
+    Ok(path)
+}
+
 /// Parses the text, and overrides its keys with `settings`.
 fn read_keys(text: &str, settings: &[String]) -> Result<keys::File> {
     let mut table: Table = toml::from_str(text).map_err(|error| {
         let line = error
             .span()
-            .map_or(0, |span| text[..span.start.min(text.len())].lines().count().max(1));
-        Failure::usage(format!("line {line}: {}", error.message()), HINT)
+            .map_or(0, |span| text[..text.floor_char_boundary(span.start)].lines().count().max(1));
+        Error::new(format!("line {line}: {}", error.message()), HINT)
     })?;
     for setting in settings {
         set(&mut table, setting)?;
     }
     table.try_into().map_err(|error: toml::de::Error| {
-        Failure::usage(error.to_string().split_whitespace().collect::<Vec<_>>().join(" "), HINT)
+        Error::new(error.to_string().split_whitespace().collect::<Vec<_>>().join(" "), HINT)
     })
 }
 
 /// Sets `a.b=value`. The value is text if it is no TOML, or if it is a variable or a constraint.
 fn set(table: &mut Table, setting: &str) -> Result<()> {
     let hint = "--set matmul.n=256";
-    let wrong = |why: &str| Failure::usage(format!("--set {setting}: {why}"), hint);
+    let wrong = |why: &str| Error::new(format!("--set {setting}: {why}"), hint);
     let (key, value) = setting.split_once('=').ok_or_else(|| wrong("there is no `=`"))?;
     let parsed = toml::from_str::<Table>(&format!("value = {value}"))
         .ok()
@@ -149,6 +213,9 @@ fn set(table: &mut Table, setting: &str) -> Result<()> {
     let mut parts: Vec<&str> = key.trim().split('.').collect();
     let last =
         parts.pop().filter(|last| !last.is_empty()).ok_or_else(|| wrong("there is no key"))?;
+    if parts.len() > SETTING_DEPTH_MAX {
+        return Err(wrong("the key has too many parts"));
+    }
     // As a number, 3.10 would become 3.1.
     let is_text = matches!(
         parts[..],
@@ -180,33 +247,37 @@ fn task_data(work: Map<String, Json>, what: &str) -> Result<Vec<u8>> {
         data.len(),
         TASK_DATA_BYTES_MAX >> 10
     );
-    Err(Failure::usage(cause, "gridctl artifact push FILE, and name the artifact in `inputs`"))
+    Err(Error::new(cause, "gridctl artifact push FILE, and name the artifact in `inputs`"))
 }
 
 struct Scripts<'a> {
+    files: &'a dyn Files,
     /// That of the job file.
     folder: &'a Path,
     /// The key `folder`.
     root: Option<PathBuf>,
     paths: Vec<PathBuf>,
+    /// That of the folder that travels, which never changes once there is one.
+    project_file: OnceCell<Option<&'static str>>,
 }
 
 impl Scripts<'_> {
     /// The folder that the tasks get.
     fn travelling(&self) -> Option<&Path> {
-        self.root.as_deref().or_else(|| self.paths.first().map(|script| bundle::folder_of(script)))
+        self.root.as_deref().or_else(|| self.paths.first().map(|script| folder_of(script)))
     }
 
     fn project_file(&self) -> Option<&'static str> {
-        requirements::find(self.travelling()?)
+        let folder = self.travelling()?;
+        *self.project_file.get_or_init(|| requirements::find(self.files, folder))
     }
 
     /// Returns the place of a requirements file in the bundle. A job without scripts gets the
     /// file's folder.
     fn add_requirements(&mut self, file: &str) -> Result<String> {
-        let path = self.folder.join(file);
-        let root = self.travelling().unwrap_or_else(|| bundle::folder_of(&path)).to_owned();
-        bundle::place(&path, self.root.insert(root))
+        let path = join(self.folder, file)?;
+        let root = self.travelling().unwrap_or_else(|| folder_of(&path)).to_owned();
+        self.files.place(&path, self.root.insert(root))
     }
 
     /// Returns the section of the job's type. The others must be null. `place` is "" or
@@ -219,7 +290,7 @@ impl Scripts<'_> {
     ) -> Result<Map<String, Json>> {
         if !sections.iter().any(|(name, _)| *name == job_type) {
             let hint = format!("one of {}", sections.map(|(name, _)| name).join(", "));
-            return Err(Failure::usage(format!("{place}type is `{job_type}`"), hint));
+            return Err(Error::new(format!("{place}type is `{job_type}`"), hint));
         }
         let mut work = Map::new();
         for (name, section) in sections {
@@ -227,24 +298,24 @@ impl Scripts<'_> {
                 Json::Object(section) if name == job_type => work = section,
                 Json::Null if name != job_type => {}
                 Json::Null => {
-                    return Err(Failure::usage(
+                    return Err(Error::new(
                         format!("{place}{name} is missing"),
                         format!("a section [{place}{name}]"),
                     ));
                 }
                 _ => {
                     let cause = format!("{place}{name} is not for a job of type {job_type}");
-                    return Err(Failure::usage(cause, format!("[{place}{job_type}]")));
+                    return Err(Error::new(cause, format!("[{place}{job_type}]")));
                 }
             }
         }
         work.retain(|_, value| !value.is_null());
         if job_type == "python" && work.contains_key("script") == work.contains_key("code") {
             let cause = format!("{place}{job_type} needs either script or code");
-            return Err(Failure::usage(cause, "script = \"a.py\""));
+            return Err(Error::new(cause, "script = \"a.py\""));
         }
         if work.get("argv") == Some(&json!([])) {
-            return Err(Failure::usage(
+            return Err(Error::new(
                 format!("{place}{job_type}.argv is empty"),
                 "argv = [\"program\", \"argument\"]",
             ));
@@ -259,9 +330,9 @@ impl Scripts<'_> {
 
     /// Returns the script's path in the bundle.
     fn add(&mut self, script: &str, place: &str) -> Result<String> {
-        let path = self.folder.join(script);
+        let path = join(self.folder, script)?;
         if let Some(root) = &self.root {
-            let inside = bundle::place(&path, root)?;
+            let inside = self.files.place(&path, root)?;
             self.paths.push(path);
             return Ok(inside);
         }
@@ -271,7 +342,7 @@ impl Scripts<'_> {
                 "{place} is in another folder than the scripts before it: one folder travels \
                  with a job"
             );
-            return Err(Failure::usage(cause, "folder = \"DIR\", with all of them below it"));
+            return Err(Error::new(cause, "folder = \"DIR\", with all of them below it"));
         }
         self.paths.push(path);
         Ok(name.to_owned())
@@ -347,7 +418,7 @@ fn checkpoints(task: &keys::Task) -> Result<Option<CheckpointSpec>> {
     match &task.checkpoints {
         Some(path) => Ok(Some(CheckpointSpec { path: path.clone(), ..rules })),
         None if rules == CheckpointSpec::default() => Ok(None),
-        None => Err(Failure::usage("task.checkpoints is missing", "checkpoints = \"out\"")),
+        None => Err(Error::new("task.checkpoints is missing", "checkpoints = \"out\"")),
     }
 }
 

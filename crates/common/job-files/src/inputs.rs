@@ -7,6 +7,9 @@ use raftgrid_proto::outputs::{is_origin_in, is_result_of};
 use raftgrid_proto::v1::{DagTask, JobSpec};
 use serde_json::{Map, Value};
 
+/// Bytes of the absolute paths of all inputs of a job.
+const PATHS_BYTES_MAX: usize = 1 << 20;
+
 /// Returns the path if the input is one: it begins with `/`, `./` or `../`.
 pub fn local_path(input: &str) -> Option<&Path> {
     ["/", "./", "../"].iter().any(|start| input.starts_with(start)).then(|| Path::new(input))
@@ -63,6 +66,14 @@ pub fn keep_within_run(spec: &mut JobSpec) {
 
 /// Makes paths that are relative to `folder` absolute.
 pub(crate) fn anchor(spec: &mut JobSpec, folder: &Path) -> std::io::Result<()> {
-    let absolute = |path: &Path| Ok(std::path::absolute(folder.join(path))?.display().to_string());
-    replace(spec, |input| local_path(input).map(absolute).transpose())
+    let mut total_bytes = 0;
+    replace(spec, |input| {
+        let Some(path) = local_path(input) else { return Ok(None) };
+        let absolute = std::path::absolute(folder.join(path))?.display().to_string();
+        total_bytes += absolute.len();
+        if total_bytes > PATHS_BYTES_MAX {
+            return Err(std::io::Error::other("their paths have more than 1 MiB together"));
+        }
+        Ok(Some(absolute))
+    })
 }

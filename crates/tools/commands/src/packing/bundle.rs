@@ -14,28 +14,15 @@ use std::path::{Path, PathBuf};
 
 use ignore::gitignore::Gitignore;
 use ignore::{DirEntry, Walk, WalkBuilder};
+use raftgrid_job_files::{Files, LocalFiles};
+use raftgrid_proto::packing_rules::{
+    BUNDLE_BYTES_MAX, BUNDLE_FILES_MAX, GENERATED_FOLDERS, IGNORE_FILE,
+};
 use raftgrid_terminal::failure::{Failure, Result};
 use sha2::{Digest, Sha256};
 
-use crate::credentials;
+use super::credentials;
 
-/// Bytes of a bundle: a script and its folder, as tar.
-const BUNDLE_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// Files in a bundle.
-const BUNDLE_FILES_MAX: usize = 10_000;
-/// Folders that are never packed, because programs generate them.
-const SKIPPED: &[&str] = &[
-    "__pycache__",
-    ".git",
-    ".venv",
-    ".pytest_cache",
-    ".mypy_cache",
-    ".ipynb_checkpoints",
-    ".raftgrid-dev",
-    ".demo",
-];
-/// Names what isn't packed, in the format of `.gitignore`.
-const IGNORE_FILE: &str = ".raftgridignore";
 /// Parts of a folder that is too large, which the error names.
 const LARGEST_NAMED: usize = 3;
 
@@ -55,31 +42,6 @@ pub struct Bundle {
     pub ignored: Vec<String>,
 }
 
-/// The folder that travels with a script if none is given: its own.
-pub fn folder_of(script: &Path) -> &Path {
-    script.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
-}
-
-/// Returns the path of `script` inside `folder`.
-pub fn place(script: &Path, folder: &Path) -> Result<String> {
-    // The script itself may be a link.
-    let parent = folder_of(script).canonicalize().ok().zip(folder.canonicalize().ok());
-    let parent =
-        parent.and_then(|(parent, folder)| parent.strip_prefix(folder).ok().map(Path::to_owned));
-    let inside = parent.zip(script.file_name()).map(|(parent, name)| parent.join(name));
-    let outside = || {
-        Failure::usage(format!("{} is not in {}", script.display(), folder.display()), "--folder .")
-    };
-    let inside = inside.ok_or_else(outside)?;
-    let name = inside.to_str().map(str::to_owned);
-    name.ok_or_else(|| {
-        Failure::new(
-            format!("the name of script {} is not UTF-8", script.display()),
-            "rename the script",
-        )
-    })
-}
-
 /// Packs `folder`. The files `needed` are in it, and travel in any case. The paths `inputs` travel
 /// as artifacts of their own.
 pub fn pack(folder: &Path, needed: &[PathBuf], inputs: &[PathBuf]) -> Result<Bundle> {
@@ -96,7 +58,7 @@ pub fn pack(folder: &Path, needed: &[PathBuf], inputs: &[PathBuf]) -> Result<Bun
     }
     let mut content = FolderContent::read(folder, inputs)?;
     for file in needed {
-        content.files.insert(place(file, folder)?.into(), file.clone());
+        content.files.insert(LocalFiles.place(file, folder)?.into(), file.clone());
     }
     let tar = write_tar(&content).map_err(|error| {
         Failure::new(
@@ -241,7 +203,7 @@ fn bad_link(error: &ignore::Error) -> Option<PathBuf> {
 fn is_generated(entry: &DirEntry) -> bool {
     let is_folder = entry.file_type().is_some_and(|kind| kind.is_dir());
     if is_folder {
-        SKIPPED.iter().any(|skipped| entry.file_name() == *skipped)
+        GENERATED_FOLDERS.iter().any(|skipped| entry.file_name() == *skipped)
     } else {
         entry.path().extension().is_some_and(|extension| extension == "pyc")
     }
@@ -289,7 +251,7 @@ mod tests {
     use super::*;
 
     fn pack(script: &Path) -> Result<Bundle> {
-        super::pack(folder_of(script), &[script.to_owned()], &[])
+        super::pack(raftgrid_job_files::folder_of(script), &[script.to_owned()], &[])
     }
 
     fn folder(order: &[&str]) -> tempfile::TempDir {

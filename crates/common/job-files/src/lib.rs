@@ -1,5 +1,5 @@
-//! Turns a job file (docs/reference/job-files.md) into the messages of the API, and packs the
-//! folder of its scripts. It needs no cluster.
+//! Turns a job file (docs/reference/job-files.md) into the messages of the API. `gridctl` reads
+//! the files of its own machine with it, and a replica those that Python clients send.
 //!
 //! ```
 //! let text = "name = 'hello'\ntype = 'command'\ncommand.argv = ['echo', 'hello']";
@@ -8,12 +8,14 @@
 //! assert_eq!((job.spec.get_name(), job.spec.get_task().priority), ("hello", 5));
 //! ```
 
-pub mod bundle;
 pub mod constraints;
-pub mod credentials;
+mod error;
+mod files;
 pub mod inputs;
 mod job_file;
 mod keys;
 pub mod requirements;
 
-pub use job_file::{JobFile, parse, read};
+pub use error::Error;
+pub use files::{Files, LocalFiles, SentFiles, folder_of};
+pub use job_file::{JobFile, parse, parse_with, read};

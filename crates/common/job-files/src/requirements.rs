@@ -5,9 +5,13 @@ use std::path::Path;
 
 use toml::{Table, Value};
 
+use crate::files::Files;
+
 /// The lock file of uv.
 pub const LOCK: &str = "uv.lock";
 const PYPROJECT: &str = "pyproject.toml";
+/// Dependencies that are compared with the lock. Each one is searched in all of its entries.
+const DEPENDENCIES_CHECKED_MAX: usize = 1_000;
 
 /// Returns whether the file describes the project around it, so that uv needs that folder too.
 pub fn is_project_file(path: &Path) -> bool {
@@ -15,9 +19,9 @@ pub fn is_project_file(path: &Path) -> bool {
 }
 
 /// Returns the name of the file that tasks use if they name no packages.
-pub fn find(folder: &Path) -> Option<&'static str> {
-    let pyproject: Table = std::fs::read_to_string(folder.join(PYPROJECT)).ok()?.parse().ok()?;
-    if folder.join(LOCK).is_file() {
+pub fn find(files: &dyn Files, folder: &Path) -> Option<&'static str> {
+    let pyproject: Table = files.read(&folder.join(PYPROJECT))?.parse().ok()?;
+    if files.read(&folder.join(LOCK)).is_some() {
         return Some(LOCK);
     }
     // Many such files only have the settings of tools.
@@ -27,9 +31,9 @@ pub fn find(folder: &Path) -> Option<&'static str> {
 
 /// Returns a dependency of the `pyproject.toml` beside this `uv.lock` that is newer than the lock.
 /// `uv lock --check` can't tell, because it also finds fault with another mirror of the index.
-pub fn unlocked(lock: &Path) -> Option<String> {
-    let read = |path: &Path| std::fs::read_to_string(path).ok()?.parse::<Table>().ok();
-    let locked = read(lock).filter(|_| lock.ends_with(LOCK))?;
+pub fn unlocked(files: &dyn Files, lock: &Path) -> Option<String> {
+    let read = |path: &Path| files.read(path)?.parse::<Table>().ok();
+    let locked = lock.ends_with(LOCK).then(|| read(lock))??;
     let pyproject = read(&lock.with_file_name(PYPROJECT))?;
     let project = pyproject.get("project")?;
     let normal = |name: &str| name.to_lowercase().replace(['_', '.'], "-");
@@ -66,7 +70,8 @@ pub fn unlocked(lock: &Path) -> Option<String> {
             !is_plain || has_source(it) || clauses(&text(it, "specifier")) == clauses(versions)
         })
     };
-    let mut lines = project.get("dependencies")?.as_array()?.iter().filter_map(Value::as_str);
+    let lines = project.get("dependencies")?.as_array()?.iter().filter_map(Value::as_str);
+    let mut lines = lines.take(DEPENDENCIES_CHECKED_MAX);
     // uv leaves out a dependency if its marker is never true.
     lines.find(|line| !is_locked(line) && !line.contains(';')).map(str::to_owned)
 }
@@ -87,7 +92,7 @@ mod tests {
             let text = format!("[project]\nname = 'Mine'\ndependencies = ['{line}']");
             let missing = is_new.then_some(line);
             std::fs::write(folder.path().join(PYPROJECT), text).expect("writable");
-            assert_eq!(unlocked(&lock).as_deref(), missing);
+            assert_eq!(unlocked(&crate::LocalFiles, &lock).as_deref(), missing);
         }
     }
 }
