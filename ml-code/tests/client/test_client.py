@@ -1,9 +1,13 @@
 """`raftgrid.Client` with real processes."""
 
+import contextlib
+import functools
 import hashlib
 import re
+import socket
 import subprocess
 import sys
+import tarfile
 from pathlib import Path
 
 import numpy as np
@@ -27,6 +31,26 @@ for step in job.rounds():
 print("goodbye")
 job.result({"goal": job.config["goal"]})
 """
+REPLICA_WITH_TLS = """
+node_id = 1
+cluster_name = "lab"
+data_dir = "data"
+client_addr = "{client}"
+raft_addr = "{raft}"
+http_addr = "off"
+peers = ["1={raft}/{client}"]
+client_tls = true
+anonymous = "none"
+tls = {{ cert = "certs/node-1.pem", key = "certs/node-1-key.pem", ca = "certs/ca.pem" }}
+"""
+
+
+def free_ports(count):
+    with contextlib.ExitStack() as stack:
+        servers = [
+            stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)
+        ]
+        return [server.getsockname()[1] for server in servers]
 
 
 def command(name, *argv, **more):
@@ -143,13 +167,79 @@ def test_a_local_cluster_ends_with_a_script_that_is_killed(programs, spawn):
     wait_until(lambda: not folder.exists())
 
 
-def test_the_tutorial_runs(programs):
+def check_tutorial(adapt=lambda text: text, **options):
     page = (SOURCES.parents[1] / "docs/tutorial/use-it-from-python.md").read_text()
     for name, text in re.findall(r"```python\n# (\S+)\n(.*?)```", page, re.S):
         Path(name).parent.mkdir(exist_ok=True)
-        Path(name).write_text(text)
+        Path(name).write_text(adapt(text))
     shown = re.findall(r"`python (\S+)` prints[^`]*```\n(.*?)```", page, re.S)
     assert len(shown) == 3
     for name, expected in shown:
-        done = subprocess.run([sys.executable, name], capture_output=True, text=True)
+        done = subprocess.run([sys.executable, name], capture_output=True, text=True, **options)
         assert (done.returncode, done.stdout) == (0, expected), done.stderr
+        assert not re.search(r"\.cc:\d+", done.stderr), "gRPC has logged"
+
+
+def test_the_tutorial_runs(programs):
+    check_tutorial()
+
+
+@pytest.fixture
+def access_with_tls(programs, tmp_path):
+    """The access file of a group's member, for one replica with TLS and one worker."""
+    client, raft = (f"127.0.0.1:{port}" for port in free_ports(2))
+    gridctl = functools.partial(subprocess.check_call, cwd=tmp_path)
+    gridctl(["gridctl", "cluster", "certs", "--nodes=1", "--cluster-name=lab", "--dir=certs"])
+    (tmp_path / "controld.toml").write_text(REPLICA_WITH_TLS.format(client=client, raft=raft))
+    started = [subprocess.Popen(["controld", "--config", "controld.toml"], cwd=tmp_path)]
+    try:
+        wait_until((tmp_path / "data/admin.json").exists)
+        admin = ["gridctl", "--access", "data/admin.json"]
+        gridctl([*admin, "user", "add", "ada", "--group=lab", "--role=submitter", "--out=ada.json"])
+        gridctl([*admin, "node", "invite", "--out=join.json"])
+        worker = ["workerd", "--join=join.json", "--dir=worker", "--slots=2", "--http-addr=off"]
+        started.append(subprocess.Popen([*worker, "--python", sys.executable], cwd=tmp_path))
+        yield tmp_path / "ada.json"
+    finally:
+        for process in started:
+            process.kill()
+            process.wait()
+
+
+def test_the_tutorial_runs_without_our_programs_on_a_cluster_with_tls(access_with_tls):
+    def adapt(text):
+        text = re.sub(r"local_cluster\(.*?\)", "Client()", text)
+        return re.sub(r'if it.number == 5:\s+client.kill\("leader"\)', "pass", text)
+
+    assert not Path(sys.executable).with_name("gridctl").exists()
+    check_tutorial(adapt, env={"PYTHONPATH": str(SOURCES), "RAFTGRID_ACCESS": str(access_with_tls)})
+
+
+def test_folders_projects_and_corrected_code_travel(local, capsys):
+    Path("data/part").mkdir(parents=True)
+    Path("data/part/rows").write_text("1,2")
+    Path("data/.env").write_text("KEY=1")
+    local.upload("data", "rows")
+    with tarfile.open(local.download("rows", "../rows.tar")) as tar:
+        assert tar.getnames() == ["data", "data/part", "data/part/rows"]
+    assert "data/.env is left out" in capsys.readouterr().err
+
+    Path("step.py").write_text("raise SystemExit(65)")
+    read = {"script": "step.py", "inputs": {"rows": "./data"}}
+    job = local.submit(
+        {"name": "a", "type": "dag", "dag": {"one": {"type": "python", "python": read}}}
+    )
+    with pytest.raises(raftgrid.JobFailed):
+        job.wait(progress=False)
+    Path("step.py").write_text(
+        "import os; print(open(os.environ['RAFTGRID_INPUTS'] + '/rows/part/rows').read())"
+    )
+    job.resume(folder=".").wait(progress=False)
+    assert "1,2" in [line.text for line in job.logs()]
+    with pytest.raises(raftgrid.Refused, match="another name"):
+        local.submit(command("a", "true"))
+
+    Path("pyproject.toml").write_text("[project]\nname = 'mine'\ndependencies = ['six']")
+    Path("uv.lock").write_text("[[package]]\nname = 'mine'")
+    with pytest.raises(raftgrid.Refused, match="uv.lock lacks six.*try: uv lock"):
+        local.submit({"name": "b", "type": "python", "python": {"script": "step.py"}})

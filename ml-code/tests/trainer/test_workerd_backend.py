@@ -507,7 +507,7 @@ def test_a_forked_process_gets_an_error_instead_of_hanging(workerd, monkeypatch)
             try:
                 call()
             except raftgrid.RaftgridError as error:
-                os._exit(7 if "was forked after raftgrid.init" in str(error) else 2)
+                os._exit(7 if "was forked from one" in str(error) else 2)
             finally:
                 os._exit(1)
         assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7

@@ -18,10 +18,11 @@ from .._common.services import Service
 from .._generated import artifact_pb2
 from .._generated.wire_limits import CHUNK_BYTES, PAGE_ROWS_MAX
 from .._tensors.tensor_file import File
-from ..errors import AccessDenied, RaftgridError, TransferError, Unavailable
+from ..errors import AccessDenied, RaftgridError, Refused, TransferError, Unavailable
 from .control_plane import Client, request_id
 
 _ARTIFACTS = Service(artifact_pb2, "ArtifactService")
+_REFUSALS = (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.FAILED_PRECONDITION)
 
 
 class NameTaken(RaftgridError):
@@ -39,10 +40,21 @@ def put(client: Client, name: str, data: Union[bytes, File], kind: str, job_id: 
     Raises NameTaken, Unavailable, and RaftgridError if a replica refuses it.
     """
     file = data if isinstance(data, File) else File([data])
+    return _put(client, name, file, kind, job_id=job_id).artifact_id
+
+
+def put_version(client: Client, name: str, file: File, kind: str) -> int:
+    """Like `put`, but adds a version if the name exists. Returns the version."""
+    return _put(client, name, file, kind, versioned=True).version
+
+
+def _put(
+    client: Client, name: str, file: File, kind: str, **fields: Any
+) -> artifact_pb2.PutArtifactResponse:
     first: Dict[str, Any] = dict(
+        fields,
         name=name,
         kind=kind,
-        job_id=job_id,
         total_bytes=len(file),
         digest=file.sha256(),
         request_id=request_id(),
@@ -60,15 +72,13 @@ def put(client: Client, name: str, data: Union[bytes, File], kind: str, job_id: 
 
     timeout_s = _timeout_s(len(file))
     try:
-        response = client.stream(
+        return client.stream(
             _ARTIFACTS, "Put", lambda send, left_s: send(chunks(), timeout=left_s), timeout_s
         )
     except grpc.RpcError as error:
         if error.code() == grpc.StatusCode.ALREADY_EXISTS:
             raise NameTaken(error.details()) from error
         raise _failed("store", name, error) from error
-    artifact_id: str = response.artifact_id
-    return artifact_id
 
 
 def is_taken(client: Client, name: str) -> bool:
@@ -222,9 +232,8 @@ def _stat(client: Client, artifact: str) -> Any:
 
 
 def _failed(verb: str, artifact: str, error: grpc.RpcError) -> RaftgridError:
-    return RaftgridError(
-        f"failed to {verb} artifact {artifact!r}: {error.code().name}: {error.details()}"
-    )
+    kind = Refused if error.code() in _REFUSALS else RaftgridError
+    return kind(f"failed to {verb} artifact {artifact!r}: {error.code().name}: {error.details()}")
 
 
 def _timeout_s(size_bytes: int) -> float:

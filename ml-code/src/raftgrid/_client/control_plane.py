@@ -7,6 +7,7 @@ successful probe until its next failure. So only probes keep waiting for a repli
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import logging
 import math
@@ -15,7 +16,7 @@ import random
 import re
 import threading
 import time
-from typing import Any, Callable, Dict, List, Optional, Sequence, TypeVar, Union
+from typing import Any, Callable, Dict, Iterator, List, Optional, Sequence, TypeVar, Union
 
 import grpc
 
@@ -83,9 +84,9 @@ def check_process() -> None:
     _grpc_process = _grpc_process or os.getpid()
     if _grpc_process != os.getpid():
         raise RaftgridError(
-            "this process was forked after raftgrid.init, so it can't reach the cluster: "
-            "get artifacts and keys before a DataLoader starts its workers, "
-            "or call raftgrid.init in workers with multiprocessing_context='spawn'"
+            "this process was forked from one that had called the cluster, so it can't reach it: "
+            "make such calls before the fork, or start processes with the method 'spawn', "
+            "as a DataLoader does with multiprocessing_context='spawn'"
         )
 
 
@@ -98,6 +99,20 @@ def request_id() -> str:
     return "-".join((text[:8], text[8:12], text[12:16], text[16:20], text[20:]))
 
 
+@contextlib.contextmanager
+def _without_grpc_notes() -> Iterator[None]:
+    """Keeps gRPC's notes off standard error, unless GRPC_VERBOSITY asks for them. gRPC reads that
+    variable at its first channel, and child processes must not inherit our value."""
+    is_ours = "GRPC_VERBOSITY" not in os.environ
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+    try:
+        yield
+    finally:
+        if is_ours:
+            os.environ.pop("GRPC_VERBOSITY", None)
+
+
+@_without_grpc_notes()
 def _connect(endpoint: str, access: Access) -> grpc.Channel:
     url = proxy.find(endpoint)
     common = {**_OPTIONS, **({"grpc.http_proxy": url} if url else {"grpc.enable_http_proxy": 0})}
@@ -203,6 +218,14 @@ class Client:
                 self._stubs[key] = service.stub(self._channels[endpoint])
             stub = self._stubs[key] if token is None else _StubWithToken(self._stubs[key], token)
         return _ReadOnlyStub(stub) if os.environ.get("RAFTGRID_REPLAY") else stub
+
+    def disconnect(self) -> None:
+        """Closes all channels, which ends the calls on them."""
+        with self._lock:
+            for channel in self._channels.values():
+                channel.close()
+            self._channels.clear()
+            self._stubs.clear()
 
     def call_once(self, service: Service, method: str, request: Any, timeout_s: float) -> Any:
         """Calls the preferred replica once. If it fails, the next call prefers another one. Raises

@@ -105,6 +105,14 @@ WAITING_REASON_EVERY_S = 4.0
 RESULT_TIMEOUT_S = 15.0
 """How long the trainers of a completed job may take to report its result."""
 
+PROJECT_FILE_BYTES_MAX = 1 << 20
+"""A client sends a `uv.lock` up to this size with a job file, so that a replica can check it."""
+LOG_READERS_MAX = 32
+"""Logs of a job that a client reads at once. A replica limits the number of its watches."""
+LOG_LINES_BUFFERED = 10_000
+"""Lines that these readers have received, and the caller hasn't."""
+LOG_STREAM_S = 60.0
+"""The stream of a log is opened again after this time."""
 EXECUTOR_NAME_MAX = 40
 """Characters of the name of an executor. Names of jobs and artifacts contain it."""
 RUNNERS_MAX = 256
@@ -128,8 +136,16 @@ CLAIM_MAX_S = 1.0
 """Claims grow up to this time if their writes are slow, or if many runners compete."""
 CLAIM_OVERHEAD = 0.1
 """Share of its time that a runner may spend on these writes."""
-RUNNER_IDLE_S = 5.0
-"""A runner without calls ends after this time, and frees its resources."""
+RUNNER_YIELD_S = 2.0
+"""A runner without calls ends after this time if another job waits for its node."""
+RUNNER_IDLE_S = 300.0
+"""A runner without calls ends after this time in any case. Its caller may have been killed."""
+WAITING_NOTICE_S = 5.0
+"""The user learns why calls wait if no runner has had a node for this time."""
+OUTPUT_CHARACTERS_MAX = 256 << 10
+"""Of what calls print, a runner holds so much for the caller. Its log has the rest."""
+ENDED_EXECUTORS_KEPT = 16
+"""So many executors without a name stay in the list of jobs after their end, for each group."""
 RUNNER_CHECK_S = 0.5
 """Time between two checks of the runners of a pool."""
 CRASHES_MAX = 3

@@ -5,8 +5,8 @@
         print(job.wait().metrics)
         client.download("digits/model@latest", "model.safetensors")
 
-The program `gridctl` reads job files and packs folders, so both accept the same jobs. The wheel
-contains it.
+It is pure Python. A replica reads the job files, with the same code as `gridctl`. Only
+`local_cluster` needs the programs.
 """
 
 from ._client import Client

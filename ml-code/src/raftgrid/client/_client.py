@@ -10,10 +10,9 @@ from .._client import artifacts
 from .._common.limits import CLIENT_TIMEOUT_S
 from .._generated import job_pb2
 from .._generated.wire_limits import PAGE_ROWS_MAX
-from ..errors import NotFound
+from . import _job_file, _submission, _transfers
 from ._connection import JOBS, Connection
 from ._find_cluster import find_cluster
-from ._job_file import to_setting, to_toml
 from ._job_handle import JobHandle
 from ._job_status import JobStatus, status_of
 
@@ -47,6 +46,13 @@ class Client:
     def __repr__(self) -> str:
         return f"{type(self).__name__}(endpoints={','.join(self.connection.access.endpoints)!r})"
 
+    def __enter__(self) -> Client:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        """Closes the connections. A later call opens them again."""
+        self.connection.replicas.disconnect()
+
     def submit(
         self,
         job: Union[StrPath, Mapping[str, Any]],
@@ -68,11 +74,13 @@ class Client:
             Refused: the job is invalid or has a schedule, or its name belongs to another job, or to
                 one that has ended.
         """
-        path, text = ("-", to_toml(job)) if isinstance(job, Mapping) else (os.path.abspath(job), "")
-        words = ["job", "submit", path] + ([] if name is None else [f"--name={name}"])
-        words += [to_setting(key, value) for key, value in (settings or {}).items()]
-        answer = self.connection.gridctl(words, text)
-        return JobHandle(self.connection, answer["job"])
+        if isinstance(job, Mapping):
+            file = _job_file.read_dict(self.connection, job, settings)
+        else:
+            file = _job_file.read_file(self.connection, Path(job), settings or {})
+        if name is not None:
+            file.spec.name = name
+        return JobHandle(self.connection, _submission.submit(self.connection, file))
 
     def train(
         self,
@@ -91,7 +99,9 @@ class Client:
             task: keys of the section [task], such as `{"gpus": 1}`.
             train: further keys of the section [train], such as `config`, `args` and `seed`.
         """
-        section = dict(script=script, shards=shards, trainers=trainers, rounds=rounds, **train)
+        section = dict(
+            script=Path(script), shards=shards, trainers=trainers, rounds=rounds, **train
+        )
         return self.submit(
             {"name": name, "type": "train", "train": section, **({"task": task} if task else {})}
         )
@@ -103,20 +113,14 @@ class Client:
 
     def jobs(self) -> List[JobStatus]:
         """Lists the jobs, oldest first. It doesn't count the elements of arrays."""
-        found: List[JobStatus] = []
         request = job_pb2.ListJobsRequest(limit=PAGE_ROWS_MAX, with_waiting=True)
-        while True:
-            page = self.connection.call(JOBS, "List", request)
-            found += map(status_of, page.jobs)
-            if not page.next_page_token:
-                return found
-            request.page_token = page.next_page_token
+        pages = self.connection.pages(JOBS, "List", request)
+        return [status_of(job) for page in pages for job in page.jobs]
 
     def upload(self, path: StrPath, name: str) -> str:
         """Stores a file or folder as the next version of a name. Returns `NAME@VERSION`. Raises
         Refused."""
-        pushed = self.connection.gridctl(["artifact", "push", "--", os.fspath(path), name])
-        return f"{name}@{pushed['version']}"
+        return f"{name}@{_transfers.upload_version(self.connection, Path(path), name)}"
 
     def download(self, artifact: str, path: StrPath) -> Path:
         """Replaces a file with an artifact, after it has checked the SHA-256.
@@ -128,9 +132,7 @@ class Client:
             NotFound: it doesn't exist.
             Refused: the file can't be written.
         """
-        if not self.connection.has_artifact(artifact):
-            raise _no_artifact(artifact)
-        self.connection.gridctl(["artifact", "get", "--", artifact, os.fspath(path)])
+        _transfers.download(self.connection, artifact, Path(path))
         return Path(path)
 
     def read(self, artifact: str) -> bytes:
@@ -141,9 +143,5 @@ class Client:
             else None
         )
         if data is None:
-            raise _no_artifact(artifact)
+            raise _transfers.no_artifact(artifact)
         return data
-
-
-def _no_artifact(artifact: str) -> NotFound:
-    return NotFound(f"artifact {artifact} doesn't exist; try: gridctl artifact ls")

@@ -1,24 +1,32 @@
-"""The two ways to a cluster: gRPC and gridctl."""
+"""The calls that all parts of the client share."""
 
 from __future__ import annotations
 
-from typing import Any, Sequence
+from typing import Any, Iterator, List, Optional
 
 import grpc
 
 from .._client import control_plane
 from .._client.access_file import Access
+from .._client.control_plane import RequestTooLarge
 from .._common.services import Service
-from .._generated import artifact_pb2, auth_pb2, job_pb2, task_pb2
+from .._generated import artifact_pb2, auth_pb2, job_pb2, task_pb2, types_pb2
+from .._generated.wire_limits import PAGE_ROWS_MAX
 from ..errors import NotFound, Refused, Unavailable
 from ..kv import Keys
-from . import _gridctl
 
 JOBS = Service(job_pb2, "JobService")
+TASKS = Service(task_pb2, "TaskService")
 _ARTIFACTS = Service(artifact_pb2, "ArtifactService")
 _AUTH = Service(auth_pb2, "AuthService")
 _NODES = Service(task_pb2, "NodeService")
 _SHARED_GROUP = "shared"
+
+
+def status_code(refusal: Refused) -> Optional[grpc.StatusCode]:
+    """Returns the code with which a replica has refused a call of `Connection.call`."""
+    error = refusal.__context__
+    return error.code() if isinstance(error, grpc.RpcError) else None
 
 
 class Connection:
@@ -34,16 +42,12 @@ class Connection:
         try:
             return self.replicas.call(service, method, request, self.timeout_s)
         except grpc.RpcError as error:
-            raise (NotFound if error.code() == grpc.StatusCode.NOT_FOUND else Refused)(
-                error.details()
-            ) from None
+            kind = NotFound if error.code() == grpc.StatusCode.NOT_FOUND else Refused
+            raise kind(error.details()) from None
+        except RequestTooLarge as error:
+            raise Refused(str(error)) from None
         except Unavailable as error:
             raise Unavailable(f"{error}; try: gridctl cluster status") from None
-
-    def gridctl(self, words: Sequence[object], stdin: str = "", shows_notes: bool = True) -> Any:
-        """Runs a command, and returns its JSON. Raises Refused."""
-        self.group()  # so that a cluster that is down, or a wrong token, has the type of its error
-        return _gridctl.run(words, self.access, stdin, shows_notes)
 
     def job(self, name: str) -> job_pb2.GetJobResponse:
         """Raises NotFound."""
@@ -58,16 +62,27 @@ class Connection:
             _ARTIFACTS, "Stat", artifact_pb2.StatArtifactRequest(artifact=artifact)
         ).found
 
+    def pages(self, service: Service, method: str, request: Any) -> Iterator[Any]:
+        """Yields all pages of a list."""
+        while True:
+            page = self.call(service, method, request)
+            yield page
+            if not page.next_page_token:
+                return
+            request.page_token = page.next_page_token
+
+    def nodes(self) -> List[types_pb2.Node]:
+        pages = self.pages(_NODES, "ListNodes", task_pb2.ListNodesRequest())
+        return [node for page in pages for node in page.nodes]
+
     def slots(self) -> int:
         """Returns the slots of all nodes."""
-        request = task_pb2.ListNodesRequest()
-        slots = 0
-        while True:
-            page = self.call(_NODES, "ListNodes", request)
-            slots += sum(node.capacity.slots for node in page.nodes)
-            if not page.next_page_token:
-                return slots
-            request.page_token = page.next_page_token
+        return sum(node.capacity.slots for node in self.nodes())
+
+    def tasks(self, job: str) -> List[types_pb2.Task]:
+        """Returns all tasks of a job, the oldest first."""
+        request = task_pb2.ListTasksRequest(job_id=job, limit=PAGE_ROWS_MAX)
+        return [task for page in self.pages(TASKS, "ListTasks", request) for task in page.tasks]
 
     def group(self) -> str:
         """Returns the caller's group."""

@@ -25,7 +25,7 @@ def find_cluster(
         return find_access(access, endpoints)
     stopped = None
     if os.path.exists(_DEV_STATE):
-        dev = _gridctl.run(["dev", "status"], shows_notes=False)
+        dev = _gridctl.run("dev", "status")
         if any(node["endpoint"] and node["pid"] for node in dev["nodes"]):
             return Access(dev["endpoints"])
         stopped = ",".join(dev["endpoints"])

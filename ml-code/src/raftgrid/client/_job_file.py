@@ -1,30 +1,106 @@
-"""Writes a dict as the text of a job file. Only gridctl knows its keys."""
+"""Lets a replica read a job file. Only its code knows the keys."""
 
 from __future__ import annotations
 
 import os
-from typing import Any, Mapping
+import re
+from pathlib import Path, PurePath
+from typing import Any, Dict, Iterable, List, Mapping, NamedTuple, Optional
 
 import tomli_w
 
+from .._common.limits import PROJECT_FILE_BYTES_MAX
+from .._generated import job_pb2
 from ..errors import Refused
+from ._connection import JOBS, Connection
+
+_PROJECT_FILES = ("pyproject.toml", "uv.lock")
+"""A replica gets no other file that it asks for."""
 
 
-def to_toml(job: Mapping[str, Any]) -> str:
-    """Raises Refused if TOML has no form for a value."""
-    return tomli_w.dumps(plain(job))
+class JobFile(NamedTuple):
+    """A job before its files are uploaded."""
+
+    spec: job_pb2.JobSpec
+    folder: Optional[Path]
+    """The folder that the tasks get."""
+    needed: List[Path]
+    """Files of the folder that travel even if they are ignored."""
+    inputs: List[Path]
 
 
-def to_setting(key: str, value: Any) -> str:
-    """Returns the flag of gridctl that sets a key, such as `train.rounds`."""
-    return f"--set={key}={_inline(plain(value, key))}"
+def read_file(connection: Connection, path: Path, settings: Mapping[str, Any]) -> JobFile:
+    """`settings` replace keys, such as `train.rounds`. Raises Refused."""
+    try:
+        text = path.read_text(encoding="utf-8")
+        return _read(connection, text, path.parent.resolve(), settings)
+    except (OSError, UnicodeDecodeError) as error:
+        raise Refused(f"failed to read job file {path}: {error}; try: a TOML file") from None
+    except Refused as error:
+        raise Refused(f"{path}: {error}") from None
+
+
+def read_dict(
+    connection: Connection, job: Mapping[str, Any], settings: Optional[Mapping[str, Any]] = None
+) -> JobFile:
+    """Like `read_file`. Relative paths begin at the current folder."""
+    return _read(connection, tomli_w.dumps(plain(job)), Path.cwd(), settings or {})
+
+
+def _read(connection: Connection, text: str, folder: Path, settings: Mapping[str, Any]) -> JobFile:
+    request = job_pb2.ReadJobFileRequest(
+        text=text,
+        folder=to_wire(folder),
+        settings=[f"{key}={_inline(plain(value, key))}" for key, value in settings.items()],
+    )
+    while True:
+        response = connection.call(JOBS, "ReadFile", request)
+        found = _project_files(response.missing)
+        if not found:
+            break
+        for path, content in found.items():
+            request.files.add(key=path, value=content)
+    if response.mistake:
+        raise Refused(response.mistake)
+    if response.has_schedule:
+        raise Refused("the job has a section [schedule]; try: gridctl job submit")
+    return JobFile(
+        response.spec,
+        from_wire(response.folder) if response.folder else None,
+        list(map(from_wire, response.needed)),
+        list(map(from_wire, response.inputs)),
+    )
+
+
+def _project_files(paths: Iterable[str]) -> Dict[str, str]:
+    """Returns the texts of those that exist. A huge one is sent empty, and so isn't checked."""
+    texts = {}
+    for wire_path in paths:
+        path = from_wire(wire_path)
+        if path.name in _PROJECT_FILES and path.is_file():
+            is_small = path.stat().st_size <= PROJECT_FILE_BYTES_MAX
+            texts[wire_path] = path.read_text("utf-8", "replace") if is_small else ""
+    return texts
+
+
+def to_wire(path: PurePath) -> str:
+    """Writes an absolute path as a replica reads it. `C:\\a` becomes `/C:/a`."""
+    text = path.as_posix()
+    return text if text.startswith("/") else f"/{text}"
+
+
+def from_wire(text: str) -> Path:
+    """Reverses `to_wire`."""
+    has_drive = os.name == "nt" and re.match("/[A-Za-z]:", text)
+    return Path(text[1:] if has_drive else text)
 
 
 def plain(value: Any, key: str = "") -> Any:
     """Converts paths, tuples, ranges and the values of NumPy. Raises Refused for other types."""
     if isinstance(value, os.PathLike):
         # An input is a path only if it begins with `/` or `./`.
-        return os.path.abspath(value)
+        path = Path(os.path.abspath(value))
+        return to_wire(path.parent.resolve() / path.name)
     if hasattr(value, "tolist"):
         return plain(value.tolist(), key)
     if isinstance(value, Mapping):

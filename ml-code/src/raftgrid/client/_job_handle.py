@@ -7,6 +7,7 @@ import math
 import os
 import time
 import warnings
+from pathlib import Path
 from typing import Any, Dict, Iterator, List, Mapping, Optional, Sequence, Union
 
 from tqdm import tqdm
@@ -16,10 +17,11 @@ from .._common.limits import JOB_POLL_S, RESULT_TIMEOUT_S, WAITING_REASON_EVERY_
 from .._generated import job_pb2, types_pb2
 from .._generated.wire_limits import PAGE_ROWS_MAX
 from ..errors import JobFailed, Refused
-from . import _gridctl
+from . import _reports, _submission
 from ._connection import JOBS, Connection
 from ._job_file import plain
 from ._job_status import JobStatus, LogLine, Round, round_of, status_of
+from ._logs import JobLog
 
 _ENDED = (types_pb2.COMPLETED, types_pb2.FAILED)
 
@@ -47,7 +49,7 @@ class JobHandle:
 
     def waits_for(self) -> str:
         """Says why the job makes no progress, or returns "" if it doesn't wait."""
-        return self._connection.gridctl(["job", "describe", self.name])["waits"]
+        return _reports.waiting_reason(self._connection, self.name)
 
     def wait(self, timeout_s: float = math.inf, *, progress: bool = True) -> JobStatus:
         """Waits until the job has completed, with its result and its outputs.
@@ -134,23 +136,20 @@ class JobHandle:
     def logs(self, *, follow: bool = False) -> Iterator[LogLine]:
         """Yields the output of the newest attempt of each task. With `follow`, it continues until
         the job ends."""
-        self._connection.job(self.name)
-        for text in _gridctl.lines(
-            ["job", "logs", self.name] + ["--follow"] * follow, self._connection.access
-        ):
-            line = json.loads(text)
-            yield LogLine(line["task"], line["line"])
+        return JobLog(self._connection, self.name, follow).lines()
 
     def results(self) -> List[Dict[str, Any]]:
         """Returns each element of a sweep or array, with its `parameters`, `status` and
         `results`."""
-        self._connection.job(self.name)
-        return self._connection.gridctl(["job", "results", self.name])
+        return _reports.element_results(self._connection, self.name)
 
     def audit(self) -> Dict[str, Any]:
-        """Returns the fields of `gridctl job audit -o json`. Raises Refused if the audit fails."""
-        self._connection.job(self.name)
-        return self._connection.gridctl(["job", "audit", self.name])
+        """Returns a replica's audit of a training, with fields such as `accepted`, `lost` and
+        `reproducible`. Raises Refused if the audit fails.
+
+        `gridctl job audit` trusts no replica: it also reads and verifies the whole ledger itself.
+        """
+        return _reports.audit(self._connection, self.name)
 
     def cancel(self) -> None:
         """Ends the job and its tasks."""
@@ -194,11 +193,40 @@ class JobHandle:
             folder: corrected code, which replaces that of the job.
             args: new arguments of the script.
         """
-        self._connection.job(self.name)
-        given = {"rounds": rounds, "from-round": from_round, "folder": folder and os.fspath(folder)}
-        flags = [f"--{flag}={value}" for flag, value in given.items() if value is not None]
-        self._connection.gridctl(["job", "resume", self.name, *flags, "--", *args])
+        if from_round is not None and from_round < 1:
+            raise Refused("from_round must be at least 1; try: a new job")
+        job = self._await_old_tasks()
+        spec = job.spec
+        is_over = spec.HasField("train") and job.phase == job_pb2.JOB_COMPLETED and not from_round
+        if is_over and (rounds or spec.train.rounds) <= job.rounds_committed:
+            cause = f"job {self.name} has trained {job.rounds_committed} rounds"
+            raise Refused(f"{cause}; try: more `rounds`, which counts these too")
+        changes = job_pb2.JobChanges(rounds=rounds, from_round=from_round)
+        data = json.loads(spec.task_data or "{}")
+        if folder is not None:
+            names = filter(None, [data.get("script"), spec.task.requirements_file])
+            needed = [Path(folder, name) for name in names]
+            _submission.upload_folder(self._connection, spec, Path(folder), needed)
+            changes.task.CopyFrom(spec.task)
+        if args:
+            data["argv" if spec.type == "command" else "args"] = list(map(str, args))
+            changes.task_data = json.dumps(data).encode()
+        request = job_pb2.ResumeJobRequest(
+            job_id=self.name, request_id=request_id(), changes=changes
+        )
+        self._connection.call(JOBS, "Resume", request)
         return self
+
+    def _await_old_tasks(self) -> job_pb2.Job:
+        """Returns the job. If it has ended, it first waits until its tasks have, too."""
+        while True:
+            response = self._connection.job(self.name)
+            status = status_of(response.job)
+            is_halted = status.phase == "paused" and response.HasField("checkpoints")
+            is_idle = all(task.status in _ENDED for task in response.tasks)
+            if is_idle or not (status.has_ended or is_halted):
+                return response.job
+            time.sleep(JOB_POLL_S)
 
     def branch(
         self,
@@ -237,7 +265,5 @@ class JobHandle:
         # These were about the start of this job.
         spec.task.ClearField("depends_on")
         spec.task.ClearField("deadline_unix_ms")
-        self._connection.call(
-            JOBS, "Submit", job_pb2.SubmitJobRequest(spec=spec, request_id=request_id())
-        )
+        _submission.send(self._connection, spec)
         return JobHandle(self._connection, name)

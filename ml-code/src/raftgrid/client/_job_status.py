@@ -64,7 +64,7 @@ class LogLine(NamedTuple):
 def status_of(job: job_pb2.Job) -> JobStatus:
     return JobStatus(
         name=job.job_id,
-        type=job.spec.type,
+        type="executor" if job.HasField("calls") else job.spec.type,
         phase=job.status,
         reason=job.reason,
         done=job.rounds_committed or job.elements.completed + job.elements.failed,

@@ -10,7 +10,7 @@ import tempfile
 from pathlib import Path
 from typing import Any, Iterator, Optional
 
-from . import _gridctl
+from . import _cluster_users, _gridctl
 from ._client import Client, StrPath
 
 _GUARD = """
@@ -38,11 +38,11 @@ class LocalCluster(Client):
     def kill(self, process: str) -> str:
         """Sends SIGKILL to `leader`, `controld-1`, `worker-2` and so on. Returns the name of the
         process."""
-        return _gridctl.run(["--dir", self.folder, "dev", "kill", process])["killed"]
+        return _gridctl.run("--dir", self.folder, "dev", "kill", process)["killed"]
 
     def restart(self, process: str) -> None:
         """Starts a process again, with its data."""
-        _gridctl.run(["--dir", self.folder, "dev", "restart", process])
+        _gridctl.run("--dir", self.folder, "dev", "restart", process)
 
 
 @contextlib.contextmanager
@@ -85,10 +85,13 @@ def local_cluster(
             "--python",
             sys.executable,
         ]
-        started = _gridctl.run(["--dir", path, "dev", "up", "--detach", *flags], shows_notes=False)
+        started = _gridctl.run("--dir", path, "dev", "up", "--detach", *flags)
         is_ours = True
         os.environ["RAFTGRID_ENDPOINTS"] = ",".join(started["endpoints"])
-        yield LocalCluster(path, started)
+        try:
+            yield LocalCluster(path, started)
+        finally:
+            _cluster_users.notify(started["endpoints"])
     finally:
         os.environ.pop("RAFTGRID_ENDPOINTS", None)
         os.environ.update(variables)
