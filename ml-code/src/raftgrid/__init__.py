@@ -25,6 +25,8 @@ from typing import TYPE_CHECKING, Any
 
 from .errors import (
     AccessDenied,
+    CallStopped,
+    CallTimedOut,
     JobFailed,
     LeaseLost,
     NotFound,
@@ -99,6 +101,8 @@ __all__ = [
     "AccessDenied",
     "Adam",
     "AdamW",
+    "CallStopped",
+    "CallTimedOut",
     "Client",
     "Clipped",
     "DiLoCo",

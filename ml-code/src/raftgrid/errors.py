@@ -4,6 +4,8 @@ A push that doesn't count, because the round is closed or another worker was fas
 `PushResult` says what became of it.
 """
 
+from pickle import PicklingError
+
 
 class RaftgridError(RuntimeError):
     """Base class of the exceptions. The package has already retried what can be retried."""
@@ -48,13 +50,21 @@ class JobFailed(RaftgridError):
     """A job has failed, was cancelled, or is paused without tasks. The message has the reason."""
 
 
-class NotPicklable(RaftgridError):
+class NotPicklable(RaftgridError, PicklingError):
     """A call of an `Executor`, or its result, can't be pickled or unpickled."""
 
 
 class WorkerFailed(RaftgridError):
     """The workers can't run a call of an `Executor`: they have another Python or lack a module, or
     the call ends its process. If you submit the call again, it runs again."""
+
+
+class CallStopped(RaftgridError):
+    """A call of an `Executor` was ended by its future's `stop`."""
+
+
+class CallTimedOut(CallStopped):
+    """A call of an `Executor` was ended because it ran for longer than its `run_timeout_s`."""
 
 
 class RemoteError(RaftgridError):

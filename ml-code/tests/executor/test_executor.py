@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -84,24 +85,19 @@ def test_closures_large_arguments_and_exceptions(local):
         assert fine.result() == 1
     with pytest.raises(RuntimeError, match="after shutdown"):
         executor.submit(abs, 1)
-    assert gridctl("kv", "ls", "executors/") == []
+    assert not re.search("/(calls|outcomes|output)/", json.dumps(gridctl("kv", "ls", "executors/")))
     assert "executors/" not in json.dumps(
         [it for it in gridctl("artifact", "ls") if it["state"] == "committed"]
     )
 
 
-def test_each_call_has_its_resources_and_its_folder(local, tmp_path, monkeypatch):
-    Path("my_module.py").write_text("def answer():\n    return 42\n")
-    monkeypatch.syspath_prepend(".")
-    import my_module
-
+def test_each_call_has_its_resources_and_its_folder(local):
+    Path("answer.txt").write_text("42")
     with raftgrid.Executor() as executor:
         assert (
             executor.options(cpu=1, env={"A": "b"}).submit(lambda: os.environ["A"]).result() == "b"
         )
         assert executor.submit(lambda: os.environ.get("A")).result() is None
-        with pytest.raises(raftgrid.WorkerFailed, match=r"my_module.*folder='\.'"):
-            executor.submit(my_module.answer).result()
         with pytest.raises(raftgrid.WorkerFailed, match="unknown field `gpu`"):
             executor.options(gpu=1).submit(abs, 1).result()
         greedy = executor.options(memory_limit="200MiB", max_retries=1)
@@ -112,7 +108,7 @@ def test_each_call_has_its_resources_and_its_folder(local, tmp_path, monkeypatch
         executor.flush()
         assert never.cancel()
     with raftgrid.Executor(folder=".") as executor:
-        assert executor.submit(my_module.answer).result() == 42
+        assert executor.submit(Path("answer.txt").read_text).result() == "42"
     wait_until(lambda: all(job.has_ended for job in local.jobs()))
 
 

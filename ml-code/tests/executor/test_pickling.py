@@ -4,6 +4,8 @@ import functools
 import os
 import pickle
 import random
+import sys
+import threading
 from concurrent.futures import Future
 from types import SimpleNamespace
 
@@ -12,7 +14,12 @@ import pytest
 
 from raftgrid._common.redaction import Redaction
 from raftgrid.errors import NotPicklable, RemoteError
-from raftgrid.executor._pickling import dump_call, load_outcome, run_call
+from raftgrid.executor import _pickling
+from raftgrid.executor._pickling import load_outcome, run_call
+
+
+def dump_call(invocation):
+    return _pickling.dump_call(invocation).pieces
 
 
 def run(pieces):
@@ -125,3 +132,57 @@ def test_no_outcome_contains_a_secret(monkeypatch, secret, function, expected):
     outcome = run_call(dump_call((function, (), {})), Redaction(["KEY"]))
     assert "marker" not in repr(outcome)
     assert isinstance(load_outcome(outcome, outcome.piece)[1], expected)
+
+
+SCRIPT = """
+import threading, types
+lock = threading.Lock()
+model = types.SimpleNamespace(layers=[1, {"guard": threading.Lock()}])
+
+def uses_global():
+    return [lock for _ in range(2)]
+
+def fit(data, settings=None):
+    pass
+
+def with_closure():
+    connection = threading.Lock()
+    return lambda: connection
+"""
+
+
+@pytest.mark.parametrize(
+    "call, named",
+    [
+        ("uses_global, (), {}", "`lock`"),
+        ("fit, (1, model), {}", "`model.layers[1]['guard']`"),
+        ("fit, (), {'data': [threading.Lock()]}", "`data[0]`"),
+        ("with_closure(), (), {}", "`connection`"),
+        ("lambda: fit(model), (), {}", "`model.layers[1]['guard']`"),
+    ],
+)
+def test_an_object_that_cannot_be_pickled_is_named_by_its_variable(call, named, monkeypatch):
+    script = type(sys)("__main__")
+    monkeypatch.setitem(sys.modules, "__main__", script)
+    exec(SCRIPT, vars(script))
+    with pytest.raises(NotPicklable) as raised:
+        dump_call(eval(call, vars(script)))
+    assert f"{named} is a {type(threading.Lock()).__name__}" in str(raised.value)
+
+
+class ExitsAtPickle:
+    def __reduce__(self):
+        sys.exit(3)
+
+
+class ExitsAtUnpickle:
+    def __reduce__(self):
+        return sys.exit, (3,)
+
+
+@pytest.mark.parametrize(
+    "result, error", [(ExitsAtPickle, SystemExit), (ExitsAtUnpickle, NotPicklable)]
+)
+def test_a_result_that_exits_fails_only_its_call(result, error):
+    outcome = run_call(dump_call((result, (), {})), Redaction([]))
+    assert isinstance(load_outcome(outcome, outcome.piece)[1], error)

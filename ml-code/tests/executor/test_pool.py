@@ -49,7 +49,7 @@ class MemoryKeys:
 
 
 def attach(keys, is_durable=False, check_runners=lambda _: None, arguments=None):
-    fleet = SimpleNamespace(check=check_runners, close=lambda: None)
+    fleet = SimpleNamespace(check=check_runners)
     pool = Pool(Store(keys), Blobs(None, ""), arguments or Arguments(None), fleet, 1, is_durable)
     pool.attach()
     return pool
@@ -82,7 +82,7 @@ def test_futures_get_their_results_and_no_calls_or_outcomes_stay():
     while Store(keys).work_queue().waiting:
         run_one_claim(keys, count=2)
     assert [future.result(TIMEOUT_S) for future in futures] == list("acde")
-    pool.close()
+    pool.join()
     assert list(keys.values) == ["work_queue"]
 
 
@@ -90,7 +90,7 @@ def test_a_later_pool_adopts_the_calls_of_a_detached_one():
     keys = MemoryKeys()
     first = attach(keys, is_durable=True)
     abandoned = submit(first, "ab")
-    first.close(detach=True)
+    first.join(detach=True)
     assert all("the call continues" in str(future.exception()) for future in abandoned)
     run_one_claim(keys, count=1)
 
@@ -101,7 +101,7 @@ def test_a_later_pool_adopts_the_calls_of_a_detached_one():
     run_one_claim(keys, count=1)
     run_one_claim(keys, count=1)
     assert [future.result(TIMEOUT_S) for future in futures] == list("abc")
-    second.close()
+    second.join()
 
 
 def test_calls_fail_if_no_runner_can_run_them():
@@ -139,7 +139,7 @@ def test_only_calls_that_no_runner_has_had_can_be_cancelled(runner_dies):
     assert [future.cancelled() for future in futures] == [False, False, False, True, True]
     assert not wait(futures[3:], TIMEOUT_S).not_done
     assert store.work_queue().open_ranges() == [(0, 3)]
-    pool.close(detach=True)
+    pool.join(detach=True)
 
 
 class MemoryBlobs(dict):
@@ -154,9 +154,9 @@ def test_an_argument_stays_until_its_last_call_ends_also_in_a_later_run():
     arguments = Arguments(blobs)
     first = attach(keys, is_durable=True, arguments=arguments)
     for letters in "ab", "bc":
-        pieces = arguments.put([memoryview(it.encode() * 100_000) for it in letters])
-        first.add(Call(letters, pieces))
-    first.close(detach=True)
+        call = arguments.put([memoryview(it.encode() * 100_000) for it in letters])
+        first.add(call._replace(key=letters))
+    first.join(detach=True)
     run_one_claim(keys, count=1)
 
     arguments = Arguments(blobs)
@@ -170,5 +170,5 @@ def test_an_argument_stays_until_its_last_call_ends_also_in_a_later_run():
     arguments.take_over()
     assert stored() == b"bc"
     assert second.adopt(1).cancel()
-    second.close()
+    second.join()
     assert stored() == b""

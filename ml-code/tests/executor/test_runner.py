@@ -55,7 +55,7 @@ def test_the_next_attempt_runs_exactly_the_calls_without_a_stored_outcome(tmp_pa
 
     def run(keys, epoch):
         open(log, "w").close()
-        Runner(Store(keys), Blobs(None, ""), "task", epoch).run()
+        Runner(Store(keys), Blobs(None, ""), "task", epoch).run(lambda: False)
         with open(log) as file:
             return Counter(map(int, file))
 
@@ -64,7 +64,11 @@ def test_the_next_attempt_runs_exactly_the_calls_without_a_stored_outcome(tmp_pa
         store = Store(keys)
         store.create()
         store.put_calls(
-            0, [Call("", tuple(map(bytes, dump_call((note, (it,), {}))))) for it in range(CALLS)]
+            0,
+            [
+                Call("", tuple(map(bytes, dump_call((note, (it,), {})).pieces)))
+                for it in range(CALLS)
+            ],
         )
         store.update(lambda work_queue: setattr(work_queue, "is_closed", True))
         keys.writes_left = writes
@@ -75,4 +79,5 @@ def test_the_next_attempt_runs_exactly_the_calls_without_a_stored_outcome(tmp_pa
             stored = len(outcomes(store))
         assert run(keys, 2) == Counter(range(stored, CALLS))
         assert outcomes(store) == list(range(CALLS)) and store.work_queue().open_count() == 0
+        assert store.work_queue().finished == CALLS
     assert writes > 4

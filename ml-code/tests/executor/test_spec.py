@@ -28,8 +28,8 @@ def test_variables_and_packages_count_and_resources_do_not():
     )
 
 
-@pytest.mark.processes
-def test_each_uploaded_file_counts_and_no_other(programs):
+def test_each_uploaded_file_counts_and_no_other(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
     Path(".raftgridignore").write_text("*.log\nrequirements.txt")
     digests = []
     for name in "requirements.txt", "settings.yaml", ".hidden", "requirements.txt", "out.log":

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-from typing import Iterable, Optional
+from typing import Iterable, Optional, Tuple
 
 _MASK = "***"
 _DISTINCT_BYTES_MIN = 8
@@ -31,6 +31,14 @@ class Redaction:
         for form in self._name_of:
             text = text.replace(form, _MASK)
         return text
+
+    def stream_text(self, text: str) -> Tuple[str, str]:
+        """Like `text`, for a part of a stream. Also returns the end of the part that may be the
+        start of a value. Put that before the next part."""
+        text = self.text(text)
+        starts = (form[:length] for form in self._name_of for length in range(1, len(form)))
+        cut = len(text) - max((len(start) for start in starts if text.endswith(start)), default=0)
+        return text[:cut], text[cut:]
 
     def pickle(self, data: bytes) -> Optional[bytes]:
         """Overwrites the values, and keeps their lengths. Returns None if it finds one that is too

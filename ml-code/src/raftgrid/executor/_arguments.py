@@ -7,18 +7,24 @@ import hashlib
 import threading
 import time
 from collections import Counter
-from typing import Dict, Iterable, List, Optional, Sequence, Set, Tuple
+from typing import Dict, NamedTuple, Optional, Sequence, Set
 
 from .._common.limits import ARGUMENT_UNUSED_S, BLOB_BYTES_MIN
 from ..errors import RaftgridError
 from ._blobs import Blobs
-from ._messages import Piece
+from ._messages import Call
 
 _PREFIX = "argument-"
 
 
-def blob_names(pieces: Iterable[Piece]) -> List[str]:
-    return [piece for piece in pieces if isinstance(piece, str)]
+class Blob(NamedTuple):
+    name: str
+    data: memoryview
+
+    @classmethod
+    def of(cls, data: memoryview) -> Blob:
+        """Names the data by their content."""
+        return cls(_PREFIX + hashlib.sha256(data).hexdigest()[:32], data)
 
 
 class Arguments:
@@ -37,23 +43,27 @@ class Arguments:
         self._unused_since: Dict[str, float] = {}
         self._timer: Optional[threading.Timer] = None
 
-    def put(self, buffers: Sequence[memoryview]) -> Tuple[Piece, ...]:
-        """Returns the pieces of a call. It uploads and holds the large ones."""
-        pieces = tuple(map(_to_piece, buffers))
-        large = [(name, data) for name, data in zip(pieces, buffers) if isinstance(name, str)]
-        if not large:
-            return pieces
-        self.hold(blob_names(pieces))
+    def put(self, buffers: Sequence[memoryview], modules: Optional[Blob] = None) -> Call:
+        """Returns a call without a key. It uploads and holds its modules and its large pieces."""
+        parts = [bytes(data) if len(data) < BLOB_BYTES_MIN else Blob.of(data) for data in buffers]
+        pieces = tuple(part.name if isinstance(part, Blob) else part for part in parts)
+        blobs = [part for part in (*parts, modules) if isinstance(part, Blob)]
+        if blobs:
+            self._upload(blobs)
+        return Call("", pieces, modules.name if modules else "")
+
+    def _upload(self, blobs: Sequence[Blob]) -> None:
+        names = [blob.name for blob in blobs]
+        self.hold(names)
         try:
             with self._transferring:
-                for name, data in large:
+                for name, data in blobs:
                     if name not in self._stored:
                         self._blobs.put(name, data)
                         self._stored.add(name)
         except BaseException:
-            self.release(blob_names(pieces))
+            self.release(names)
             raise
-        return pieces
 
     def take_over(self) -> None:
         """Adds the blobs that earlier runs have left."""
@@ -94,7 +104,8 @@ class Arguments:
         if self._unused_since and self._timer is None:
             self._timer = threading.Timer(ARGUMENT_UNUSED_S, self._on_timer)
             self._timer.daemon = True
-            self._timer.start()
+            with contextlib.suppress(RuntimeError):  # the interpreter ends, and so the executor
+                self._timer.start()
 
     def _on_timer(self) -> None:
         with contextlib.suppress(RaftgridError):  # `Executor.delete` and `take_over` find the rest
@@ -102,9 +113,3 @@ class Arguments:
         with self._counting:
             self._timer = None
             self._set_timer()
-
-
-def _to_piece(data: memoryview) -> Piece:
-    if len(data) < BLOB_BYTES_MIN:
-        return bytes(data)
-    return _PREFIX + hashlib.sha256(data).hexdigest()[:32]

@@ -6,6 +6,7 @@ import atexit
 import concurrent.futures
 import contextlib
 import json
+import math
 import os
 import re
 import secrets
@@ -13,21 +14,25 @@ import threading
 import time
 from collections import Counter
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, Callable, Dict, Optional, Tuple, TypeVar
+from typing import TYPE_CHECKING, Any, Callable, Dict, NamedTuple, Optional, Tuple, TypeVar
 
+from .._client.control_plane import check_process
 from .._common.limits import EXECUTOR_NAME_MAX, RUNNERS_MAX
+from ..client import _cluster_users
 from ..client._client import Client, StrPath
-from ..errors import NotPicklable, Unavailable
+from ..errors import NotPicklable, RaftgridError, Unavailable
+from . import _ended
 from ._arguments import Arguments
 from ._blobs import Blobs
 from ._fingerprint import fingerprint
 from ._fleet import Fleet
 from ._folder import Folders
-from ._messages import Call
+from ._future import CallFuture
+from ._local_modules import LocalModules, Modules
+from ._messages import python_version
 from ._pickling import Invocation, dump_call
 from ._pool import Pool
 from ._reuse import ReuseNotice
-from ._runner import python_version
 from ._spec import PoolSpec
 from ._store import Deleted, Store
 
@@ -47,6 +52,7 @@ class Executor(concurrent.futures.Executor):
 
     If its worker dies, a call runs again. A call with a complete future never does. If a function
     raises an exception, its future raises it too, with the worker's traceback as its `__cause__`.
+    What a call prints appears in this process. Your own modules travel with it.
 
     Args:
         name: with a name, calls and results stay in the cluster until `delete`. If the script runs
@@ -55,7 +61,9 @@ class Executor(concurrent.futures.Executor):
         client: the cluster. The default is `Client()`.
         max_workers: calls with equal options that run at once, at most 256. The default is the
             number of slots in the cluster.
-        folder: has your own modules. The workers get it as it is now, and run the calls in it.
+        folder: has files that the calls read. The workers get it as it is now, and run the calls in
+            it.
+        run_timeout_s: a call that runs for longer is killed, and its future raises CallTimedOut.
         task: keys of the section [task] of a job file, such as `gpus=1` or
             `requirements=["scipy"]`.
 
@@ -72,65 +80,70 @@ class Executor(concurrent.futures.Executor):
         client: Optional[Client] = None,
         max_workers: Optional[int] = None,
         folder: Optional[StrPath] = None,
+        run_timeout_s: Optional[float] = None,
         **task: Any,
     ) -> None:
-        if isinstance(name, int):
-            raise ValueError(f"the first argument is a name; try: Executor(max_workers={name})")
-        if name is not None and not re.fullmatch(
-            rf"[^\W_][\w.-]{{0,{EXECUTOR_NAME_MAX - 1}}}", name, re.ASCII
-        ):
-            raise ValueError(
-                f"invalid name {name!r}: "
-                f"use up to {EXECUTOR_NAME_MAX} letters, digits, '.', '_' and '-'"
-            )
-        if max_workers is not None and not 1 <= max_workers <= RUNNERS_MAX:
-            raise ValueError(f"max_workers is {max_workers}: it must be from 1 to {RUNNERS_MAX}")
-        if folder is not None and not os.path.isdir(folder):
-            raise ValueError(f"folder {os.fspath(folder)!r} doesn't exist")
+        _check_arguments(name, max_workers, folder)
         connection = (client or Client()).connection
         self._connection = connection
         self.name = name
         self.max_workers = max_workers or min(max(connection.slots(), 1), RUNNERS_MAX)
+        self._max_workers = self.max_workers  # Dask keeps so many calls in flight
         self._id = name or f"executor-{secrets.token_hex(6)}"
-        self._keys = connection.keys(f"{connection.key_prefix()}executors/{self._id}/")
+        self._keys_of_group = connection.keys(f"{connection.key_prefix()}executors/")
+        self._keys = connection.keys(f"{self._keys_of_group.prefix}{self._id}/")
         self._blobs = Blobs(connection.replicas, f"executors/{connection.group()}/{self._id}/")
         self._arguments = Arguments(self._blobs)
         self._reused = ReuseNotice(self._id)
-        path = "" if folder is None else os.path.abspath(folder)
+        path = "" if folder is None else os.path.realpath(folder)
         self._folders = Folders()
-        spec = PoolSpec({}, path, "", python_version()).with_options(task, self._folders)
-        self._view = View(self._submit, self._folders, spec, None)
+        defaults = _Options(PoolSpec({}, path, "", python_version()), None, math.inf)
+        view = View(self._submit, self._folders, self.max_workers, defaults)
+        self._view = view.options(run_timeout_s=run_timeout_s, **task)
+        in_folder = self._folders.copy_of(*self._view.chosen.spec.paths()).files if path else ()
+        self._modules = LocalModules(frozenset(in_folder), path)
         self._edit_check_due = 0.0
         self._lock = threading.RLock()
+        self._closing = threading.Lock()
+        self._admission = threading.Condition()
+        self._submit_count = 0
+        """Threads that are in `submit`. A shutdown waits for them."""
         self._is_shut_down = False
+        self._is_closed = False
+        self._process_id = os.getpid()
         self._pools: Dict[str, Pool] = {}
         self._counts: Counter[str] = Counter()
-        self._futures: Dict[str, Future[Any]] = {}
+        self._futures: Dict[str, CallFuture[Any]] = {}
         for _, value in self._keys.items("specs/"):
             self._pool(value.data.decode())
         atexit.register(self._at_exit)
+        _cluster_users.add(self._at_cluster_stop, connection.access.endpoints)
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> CallFuture[T]:
         """Pickles the call, uploads its large arguments, and returns. `flush` waits until it is
-        durable.
+        durable. The future also has `stop`, for a call that runs.
 
         Raises:
             NotPicklable: the function or an argument can't be pickled.
+            Refused: a package of your own that the call needs is too large.
             RuntimeError: the executor is shut down.
         """
         return self._view.submit(fn, *args, **kwargs)
 
-    def options(self, *, key: Optional[str] = None, **task: Any) -> View:
+    def options(
+        self, *, key: Optional[str] = None, run_timeout_s: Optional[float] = None, **task: Any
+    ) -> View:
         """Returns a view that submits with other options.
 
         Args:
             key: identifies a call when the script runs again, in place of its function and
                 arguments. `submit` raises ValueError for a second call with this key.
+            run_timeout_s: replaces that of the executor.
             task: replace keys of the section [task], such as `gpus=1, memory="16GiB"`.
         """
-        return self._view.options(key=key, **task)
+        return self._view.options(key=key, run_timeout_s=run_timeout_s, **task)
 
-    def futures(self) -> Dict[str, Future[Any]]:
+    def futures(self) -> Dict[str, CallFuture[Any]]:
         """Returns the futures of all calls of an executor with a name, by key. It includes earlier
         runs."""
         with self._lock:
@@ -140,6 +153,11 @@ class Executor(concurrent.futures.Executor):
                     self._futures[key] = pool.adopt(number)
             return dict(self._futures)
 
+    @property
+    def is_open(self) -> bool:
+        """False after `shutdown`, and after it has lost its cluster."""
+        return not (self._is_shut_down or any(it.has_failed for it in list(self._pools.values())))
+
     def flush(self) -> None:
         """Waits until all calls are durable and have runners. They then run even if this process
         ends."""
@@ -148,50 +166,82 @@ class Executor(concurrent.futures.Executor):
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Accepts no further calls. With `wait`, it returns when all futures are complete."""
-        with self._lock:
-            self._is_shut_down = True
-        for pool in self._pools.values() if cancel_futures else ():
-            pool.cancel_all()
+        self._refuse_calls(cancel_futures)
         if wait:
             self._close(detach=False)
+        else:
+            # The runners must still end after the last call.
+            closer = threading.Thread(target=self._close, args=[False], daemon=True)
+            with contextlib.suppress(RuntimeError):  # the interpreter ends, which closes it, too
+                closer.start()
 
     def delete(self) -> None:
         """Shuts down without waiting, ends the runners, and deletes all calls and results."""
-        self.shutdown(wait=False, cancel_futures=True)
+        self._refuse_calls(cancel_futures=True)
         self._close(detach=True, deletes=True)
 
     def __exit__(self, kind: Any, error: Any, traceback: Any) -> None:
         """After Ctrl-C or `sys.exit`, it doesn't wait. Calls with a name then continue."""
         if error is None or isinstance(error, Exception):
             self.shutdown()
-        elif self.name is None:
+        else:
+            self._abandon()
+
+    def _refuse_calls(self, cancel_futures: bool = False) -> None:
+        with self._admission:
+            self._is_shut_down = True
+            self._admission.wait_for(lambda: not self._submit_count)
+        for pool in self._pools.values() if cancel_futures else ():
+            pool.cancel_all()
+
+    def _abandon(self) -> None:
+        if self.name is None:
             self.delete()
         else:
-            self.shutdown(wait=False)
+            self._refuse_calls()
             self._close(detach=True)
+
+    def _at_cluster_stop(self) -> None:
+        with contextlib.suppress(RaftgridError):
+            self._abandon()
 
     def _at_exit(self) -> None:
         """Like the standard executors, it waits for the calls. Those with a name continue
         instead."""
-        self._close(detach=self.name is not None)
+        if os.getpid() == self._process_id:
+            self._refuse_calls()
+            self._close(detach=self.name is not None)
 
     def _close(self, detach: bool, deletes: bool = False) -> None:
-        atexit.unregister(self._at_exit)
+        """Several threads may call it, also after one another."""
         self._reused.show()
+        for pool in self._pools.values():
+            pool.join(detach)
         # The futures have their outcomes, and idle runners end by themselves.
-        with contextlib.suppress(Deleted, *([] if deletes else [Unavailable])):
-            for pool in self._pools.values():
-                pool.close(detach)
-                if deletes:
-                    pool.cancel_runners()
-            if not deletes and any(pool.is_unavailable for pool in self._pools.values()):
-                return
-            if deletes or self.name is None:
-                for key, _ in list(self._keys.items("", with_data=False)):
-                    self._keys.delete(key)
-            self._arguments.delete_unused()
+        with self._closing, contextlib.suppress(Deleted, *([] if deletes else [Unavailable])):
+            was_closed = self._is_closed
+            self._is_closed = True
             if deletes:
-                self._blobs.delete_all()
+                self._delete_all()
+            elif not was_closed:
+                self._clean_up()
+        atexit.unregister(self._at_exit)
+        _cluster_users.remove(self._at_cluster_stop)
+
+    def _clean_up(self) -> None:
+        for pool in self._pools.values():
+            pool.dismiss_runners()
+        if any(pool.is_unavailable for pool in self._pools.values()):
+            return
+        if self.name is None:
+            _ended.keep_only_counts(self._keys_of_group, self._id)
+        self._arguments.delete_unused()
+
+    def _delete_all(self) -> None:
+        for pool in self._pools.values():
+            pool.cancel_runners()
+        _ended.delete_keys(self._keys_of_group, self._id)
+        self._blobs.delete_all()
 
     def _pool(self, text: str) -> Pool:
         """`text` is a PoolSpec as JSON."""
@@ -229,19 +279,49 @@ class Executor(concurrent.futures.Executor):
         ]
         return max(found, key=lambda it: (_STATES.index(it[2]), it[0] is wanted))
 
-    def _submit(self, view: View, invocation: Invocation) -> Future[Any]:
-        if self._is_shut_down:
-            raise RuntimeError("cannot schedule new futures after shutdown")
-        pieces = dump_call(invocation)
+    def _submit(self, view: View, invocation: Invocation) -> CallFuture[Any]:
+        check_process()
+        with self._admission:
+            if self._is_shut_down:
+                raise RuntimeError("cannot schedule new futures after shutdown")
+            self._submit_count += 1
+        try:
+            return self._submit_admitted(view, invocation)
+        finally:
+            with self._admission:
+                self._submit_count -= 1
+                self._admission.notify_all()
+
+    def _submit_admitted(self, view: View, invocation: Invocation) -> CallFuture[Any]:
+        pickled = dump_call(invocation)
         pool = self._pool(view.spec_text)
         # A check for each call of a long burst would cost more than the calls.
         if pool.is_idle or time.monotonic() >= self._edit_check_due:
             self._folders.warn_of_edits()
             self._edit_check_due = time.monotonic() + _EDIT_CHECK_S
+        modules = self._modules.needed_by(pickled.modules)
+
+        def add(key: str) -> CallFuture[Any]:
+            call = self._arguments.put(pickled.pieces, modules.blob)
+            return pool.add(call._replace(key=key, timeout_s=view.chosen.timeout_s))
+
         if self.name is None:
-            return pool.add(Call("", self._arguments.put(pieces)))
+            return add("")
+        key, future = self._find_call(view.chosen, invocation, modules, pool)
+        if future is None:
+            future = add(key)
+            self._futures[key] = future
+        else:
+            self._reused.add()
+        return future
+
+    def _find_call(
+        self, options: _Options, invocation: Invocation, modules: Modules, pool: Pool
+    ) -> Tuple[str, Optional[CallFuture[Any]]]:
+        """Returns the key of a call with a name, and its future if it needs no new one."""
+        code = (options.spec.files, options.spec.environment, modules.identity)
         try:
-            key = view.key or fingerprint((view.spec.files, view.spec.environment, invocation))
+            key = options.key or fingerprint((code, invocation))
         except RecursionError:
             raise NotPicklable(
                 "the call has a set that contains itself; try: executor.options(key=...)"
@@ -251,20 +331,14 @@ class Executor(concurrent.futures.Executor):
                 self._arguments.take_over()
             count = self._counts[key]
             self._counts[key] += 1
-            if count and view.key is None:
+            if count and options.key is None:
                 key = f"{key}#{count}"
             elif count and key in self._futures and not _must_run_again(self._futures[key]):
                 # The next run could tell the two calls only by their order.
                 raise ValueError(f"another call has the key {key!r}; try: a key for each call")
-            future = self._earlier_future(key, pool)
-        if future is None:
-            future = pool.add(Call(key, self._arguments.put(pieces)))
-            self._futures[key] = future
-        else:
-            self._reused.add()
-        return future
+            return key, self._earlier_future(key, pool)
 
-    def _earlier_future(self, key: str, wanted: Pool) -> Optional[Future[Any]]:
+    def _earlier_future(self, key: str, wanted: Pool) -> Optional[CallFuture[Any]]:
         """Returns None if the call must be submitted."""
         if key in self._futures:
             return None if _must_run_again(self._futures[key]) else self._futures[key]
@@ -281,8 +355,32 @@ class Executor(concurrent.futures.Executor):
         return None if _must_run_again(future) else future
 
 
+def _check_arguments(
+    name: Optional[str], max_workers: Optional[int], folder: Optional[StrPath]
+) -> None:
+    if isinstance(name, int):
+        raise ValueError(f"the first argument is a name; try: Executor(max_workers={name})")
+    if name is not None and not re.fullmatch(
+        rf"[^\W_][\w.-]{{0,{EXECUTOR_NAME_MAX - 1}}}", name, re.ASCII
+    ):
+        raise ValueError(
+            f"invalid name {name!r}: "
+            f"use up to {EXECUTOR_NAME_MAX} letters, digits, '.', '_' and '-'"
+        )
+    if max_workers is not None and not 1 <= max_workers <= RUNNERS_MAX:
+        raise ValueError(f"max_workers is {max_workers}: it must be from 1 to {RUNNERS_MAX}")
+    if folder is not None and not os.path.isdir(folder):
+        raise ValueError(f"folder {os.fspath(folder)!r} doesn't exist")
+
+
 def _must_run_again(future: Future[Any]) -> bool:
     return future.done() and (future.cancelled() or future.exception() is not None)
+
+
+class _Options(NamedTuple):
+    spec: PoolSpec
+    key: Optional[str]
+    timeout_s: float
 
 
 class View(concurrent.futures.Executor):
@@ -290,24 +388,32 @@ class View(concurrent.futures.Executor):
 
     def __init__(
         self,
-        submit: Callable[[View, Invocation], Future[Any]],
+        submit: Callable[[View, Invocation], CallFuture[Any]],
         folders: Folders,
-        spec: PoolSpec,
-        key: Optional[str],
+        max_workers: int,
+        chosen: _Options,
     ) -> None:
-        if key is not None and ("#" in key or not key):
-            raise ValueError(f"invalid key {key!r}: it must not be empty or contain '#'")
         self._submit = submit
         self._folders = folders
-        self.spec = spec
-        self.key = key
-        self.spec_text = json.dumps(spec, sort_keys=True)
+        self._max_workers = max_workers  # for Dask
+        self.chosen = chosen
+        self.spec_text = json.dumps(chosen.spec, sort_keys=True)
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> CallFuture[T]:
         """Like `Executor.submit`."""
         return self._submit(self, (fn, args, kwargs))
 
-    def options(self, *, key: Optional[str] = None, **task: Any) -> View:
+    def options(
+        self, *, key: Optional[str] = None, run_timeout_s: Optional[float] = None, **task: Any
+    ) -> View:
         """Like `Executor.options`. It keeps the other options of this view."""
-        spec = self.spec.with_options(task, self._folders)
-        return View(self._submit, self._folders, spec, self.key if key is None else key)
+        if key is not None and ("#" in key or not key):
+            raise ValueError(f"invalid key {key!r}: it must not be empty or contain '#'")
+        if run_timeout_s is not None and not run_timeout_s > 0:
+            raise ValueError(f"run_timeout_s is {run_timeout_s}: it must be above 0")
+        chosen = _Options(
+            self.chosen.spec.with_options(task, self._folders),
+            key or self.chosen.key,
+            float(run_timeout_s or self.chosen.timeout_s),
+        )
+        return View(self._submit, self._folders, self._max_workers, chosen)

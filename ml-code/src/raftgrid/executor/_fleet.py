@@ -3,27 +3,32 @@
 from __future__ import annotations
 
 import logging
+import os
 import secrets
+import time
+from pathlib import Path
 from typing import Dict, List, Optional, Set
 
 from .._client.control_plane import request_id
-from .._common.limits import UNFIT_NODES_MAX
-from .._common.services import Service
+from .._common.limits import UNFIT_NODES_MAX, WAITING_NOTICE_S
 from .._generated import job_pb2, task_pb2, types_pb2
-from .._generated.wire_limits import PAGE_ROWS_MAX
-from ..client._connection import JOBS, Connection
-from ..client._job_file import to_toml
+from .._generated.wire_limits import EXECUTOR_LABEL, PAGE_ROWS_MAX
+from ..client import _submission
+from ..client._connection import JOBS, TASKS, Connection
+from ..client._job_file import read_dict
 from ..errors import NotFound, Refused
-from . import _runner
 from ._folder import Folders
 from ._messages import FAILED, Outcome
 from ._spec import PoolSpec
 from ._store import Store
 from ._work_queue import Claim, WorkQueue
 
-_TASKS = Service(task_pb2, "TaskService")
 _PLACED = (types_pb2.ASSIGNED, types_pb2.RUNNING)
-_CODE = f"from {_runner.__name__} import main; main()"
+_CODE = f"from {__package__}._runner import main; main()"
+_NESTED = (
+    "; this executor runs inside a task, which keeps its own slot, "
+    "so try: a lower max_workers for the outer one"
+)
 
 _log = logging.getLogger("raftgrid.executor")
 
@@ -50,6 +55,8 @@ class Fleet:
         self._seen_failures: Set[str] = set()
         self._unfit: Dict[str, str] = {}
         """Why a runner has failed on a node, by node."""
+        self._waiting_since: Optional[float] = None
+        """Since when runners wait for nodes, while none has one."""
         self._has_warned = False
 
     def check(self, max_workers: int) -> Optional[str]:
@@ -64,7 +71,7 @@ class Fleet:
         self._recover_claims(jobs)
         live = {it.job.job_id: it for it in jobs if not it.job.finished_at_ms}
         self._own_jobs &= set(live)
-        self._store.update(lambda work_queue: setattr(work_queue, "jobs", list(live)))
+        self._store.update(lambda work_queue: setattr(work_queue, "jobs", [*live] or names[-1:]))
         if any(job.phase == job_pb2.JOB_CANCELLED for job in own):
             self._unfit.clear()
             return "a user has cancelled the job of the runners"
@@ -81,9 +88,14 @@ class Fleet:
         waiting = sum(it.job.elements.waiting for it in live.values())
         running = sum(it.job.elements.running for it in live.values())
         if waiting and not running:
-            first_tasks = [it.tasks[0] for it in live.values() if it.tasks]
-            is_hopeless = self._fit_nowhere(first_tasks) and bool(self._unfit)
+            answers = [self._explain(it.tasks[0]) for it in live.values() if it.tasks]
+            fit_nowhere = bool(answers) and all(answer.never for answer in answers)
+            is_hopeless = fit_nowhere and bool(self._unfit)
+            if answers and not is_hopeless:
+                self._warn_of_waiting(answers[0])
         else:
+            self._waiting_since = None
+            self._has_warned = False
             is_hopeless = len(self._unfit) >= UNFIT_NODES_MAX
         if not is_hopeless:
             return self._start_missing(waiting + running, max_workers)
@@ -134,18 +146,18 @@ class Fleet:
 
     def _start(self, count: int) -> None:
         name = f"{self._name}.{secrets.token_hex(4)}"
-        job = self._spec.job_keys(self._folders)
-        task = job["task"]
+        task = dict(self._spec.task)
         task["require"] = [*task.get("require", []), *(f"node!={node}" for node in self._unfit)]
+        task["labels"] = {**task.get("labels", {}), EXECUTOR_LABEL: self._name}
         arguments = [self._store.prefix, self._blob_prefix, self._spec.python]
-        job.update(
-            name=name,
-            type="python",
-            python=dict(code=_CODE, args=arguments),
-            array={"count": count},
-        )
+        python = dict(code=_CODE, args=arguments)
+        job = dict(name=name, type="python", python=python, task=task, array={"count": count})
+        folder, _ = self._spec.paths()
+        spec = read_dict(self._connection, {**job, "folder": Path(folder)} if folder else job).spec
+        if (bundle := self._spec.bundle(self._folders)) is not None:
+            _submission.upload_bundle(self._connection, spec, bundle)
         self._store.update(lambda work_queue: work_queue.jobs.append(name))
-        self._connection.gridctl(["job", "submit", "-"], to_toml(job), shows_notes=False)
+        _submission.send(self._connection, spec)
         self._own_jobs.add(name)
 
     def _note_failures(self, job: str) -> None:
@@ -153,7 +165,7 @@ class Fleet:
         request = task_pb2.ListTasksRequest(
             job_id=job, status_filter=types_pb2.FAILED, limit=PAGE_ROWS_MAX
         )
-        tasks = self._connection.call(_TASKS, "ListTasks", request).tasks
+        tasks = self._connection.call(TASKS, "ListTasks", request).tasks
         claims = self._store.work_queue().claims
         for task in tasks:
             if task.task_id not in self._seen_failures and task.task_id not in claims:
@@ -163,13 +175,14 @@ class Fleet:
     def _recover(self, task_id: str, claim: Claim) -> None:
         """Ends the claim of an attempt that has ended, unless its task is about to continue it."""
         task = self._connection.call(
-            _TASKS, "GetTask", task_pb2.GetTaskRequest(task_id=task_id)
+            TASKS, "GetTask", task_pb2.GetTaskRequest(task_id=task_id)
         ).task
         if task.status in _PLACED or task.phase == types_pb2.PHASE_BACKOFF:
             return
         if self._store.work_queue().claims.get(task_id) != claim:
             return
-        number = self._store.first_open(claim)
+        outcomes = self._store.outcomes_of(claim)
+        number = claim.span.start + len(outcomes)
         if task.status == types_pb2.FAILED:
             self._seen_failures.add(task_id)
             if number + 1 == claim.span.end:
@@ -177,29 +190,34 @@ class Fleet:
                     f"the call's runner has failed: {task.failure_reason}; "
                     f"try: gridctl task describe {task_id}"
                 )
-                self._store.put_outcomes(number, [Outcome(FAILED, b"", text)])
-                number += 1
+                outcomes.append(Outcome(FAILED, b"", text))
+                self._store.put_outcomes(number, outcomes[-1:])
 
         def release(work_queue: WorkQueue) -> None:
             if work_queue.claims.get(task_id) == claim:
                 work_queue.note_death(task_id)
-                work_queue.release(task_id, number)
+                work_queue.count(map(Outcome.failure, outcomes))
+                work_queue.release(task_id, claim.span.start + len(outcomes))
 
         self._store.update(release)
 
-    def _fit_nowhere(self, tasks: List[types_pb2.Task]) -> bool:
-        """Returns whether no registered node could run any of the tasks. It warns of that once."""
-        requests = [task_pb2.ExplainTaskRequest(task_id=task.task_id) for task in tasks]
-        answers = [self._connection.call(_TASKS, "ExplainTask", request) for request in requests]
-        if not (answers and all(answer.never for answer in answers)):
-            return False
-        if not self._unfit and not self._has_warned:
-            self._has_warned = True
-            _log.warning(
-                "the calls wait for another node: %s",
-                "; ".join([answers[0].summary, *answers[0].reasons]),
-            )
-        return True
+    def _explain(self, task: types_pb2.Task) -> task_pb2.ExplainTaskResponse:
+        request = task_pb2.ExplainTaskRequest(task_id=task.task_id)
+        return self._connection.call(TASKS, "ExplainTask", request)
+
+    def _warn_of_waiting(self, why: task_pb2.ExplainTaskResponse) -> None:
+        """Warns once for each time in which no runner has a node."""
+        self._waiting_since = self._waiting_since or time.monotonic()
+        has_waited_long = time.monotonic() - self._waiting_since >= WAITING_NOTICE_S
+        if self._has_warned or not (why.never or has_waited_long):
+            return
+        self._has_warned = True
+        _log.warning(
+            "the calls wait for %s: %s%s",
+            "another node" if why.never else "a free node",
+            "; ".join([why.summary, *why.reasons]),
+            _NESTED if "RAFTGRID_TASK" in os.environ and not why.never else "",
+        )
 
 
 def _only_waits(job: job_pb2.Job) -> bool:

@@ -4,57 +4,46 @@ from __future__ import annotations
 
 import hashlib
 import logging
-import os
-import shutil
-import tempfile
 import threading
 from pathlib import Path
-from typing import Dict, Optional, Tuple
+from typing import Dict, Iterable, List, Optional, Tuple
 
-from ..client import _gridctl
-from ..client._job_file import to_toml
-from ._fingerprint import fingerprint
+from ..client._packing import bundle_content, to_tar
 
 _log = logging.getLogger("raftgrid.executor")
 
 
+class Edits:
+    """Finds the files and folders that have changed since its creation."""
+
+    def __init__(self, paths: Iterable[Path]) -> None:
+        self._marks = {path: _mark(path) for path in paths}
+
+    def take(self) -> List[Path]:
+        """Returns each path at most once."""
+        edited = [path for path, mark in self._marks.items() if _mark(path) != mark]
+        for path in edited:
+            del self._marks[path]
+        return edited
+
+
 class FolderCopy:
-    """A copy of the files that a job would upload. So later edits reach no runner, and `digest`
-    names the files of each result. Raises Refused if the folder can't be uploaded.
+    """The bundle that a job would upload. So later edits reach no runner, and `digest` names the
+    files of each result. Raises Refused if the folder can't be uploaded.
 
     requirements: the path of a file in the folder that travels even if it is ignored, or "".
     """
 
     def __init__(self, folder: str, requirements: str) -> None:
-        job = dict(name="files", type="python", python={"code": "pass"}, folder=folder)
-        if requirements:
-            job["task"] = {"requirements": requirements}
-        listed = _gridctl.run(["job", "submit", "--dry-run", "-"], stdin=to_toml(job))
-        self._temporary = tempfile.TemporaryDirectory(prefix="raftgrid-folder-")
-        self.path = Path(self._temporary.name)
-        self._marks: Dict[Path, Optional[Tuple[int, int]]] = {}
-        for name in listed["folders"]:
-            (self.path / name).mkdir(parents=True, exist_ok=True)
-        self.digest = fingerprint([self._copy(folder, name) for name in listed["files"]])
-        # The rules have been applied.
-        rules = self.path / ".raftgridignore"
-        rules.unlink(missing_ok=True)
-        rules.write_text("!*\n")
-
-    def _copy(self, folder: str, name: str) -> Tuple[str, bool, bytes]:
-        source = Path(folder, name)
-        target = self.path / name
-        self._marks[source] = _mark(source)
-        target.parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(source, target)
-        return name, os.access(target, os.X_OK), hashlib.sha256(target.read_bytes()).digest()
+        needed = [Path(requirements)] if requirements else []
+        entries = bundle_content(Path(folder), needed).entries
+        self.files = frozenset(path for path in entries.values() if path.is_file())
+        self._edits = Edits(self.files)
+        self.tar = to_tar(entries)
+        self.digest = hashlib.sha256(self.tar).hexdigest()[:32]
 
     def warn_of_edits(self) -> None:
-        """Each edited file causes at most one warning."""
-        edited = [path for path, mark in self._marks.items() if _mark(path) != mark]
-        for path in edited:
-            del self._marks[path]
-        if edited:
+        if edited := self._edits.take():
             _log.warning(
                 "%s has changed, but the calls get the files that this executor began with; "
                 "try: a new Executor, or name the file in .raftgridignore if no call reads it",
@@ -81,9 +70,10 @@ class Folders:
                 copy.warn_of_edits()
 
 
-def _mark(path: Path) -> Optional[Tuple[int, int]]:
+def _mark(path: Path) -> Optional[Tuple[int, int, int]]:
     try:
         status = path.stat()
     except OSError:
         return None
-    return status.st_ctime_ns, status.st_size
+    # On Windows, ctime is the time of creation.
+    return status.st_ctime_ns, status.st_mtime_ns, status.st_size

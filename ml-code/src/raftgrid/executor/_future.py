@@ -3,23 +3,40 @@
 from __future__ import annotations
 
 from concurrent.futures import Future
-from typing import Any, Callable, List, Optional
+from typing import Any, Callable, List, Optional, TypeVar
+
+T = TypeVar("T")
 
 
-class CallFuture(Future[Any]):
+class CallFuture(Future[T]):
     """`cancel` succeeds only after `withdraw` has ensured that no runner gets the call."""
 
-    def __init__(self, withdraw: Callable[[List[CallFuture]], None]) -> None:
+    def __init__(
+        self,
+        withdraw: Callable[[List[CallFuture[Any]]], None],
+        stop: Callable[[CallFuture[Any]], None],
+    ) -> None:
         super().__init__()
         self._withdraw = withdraw
+        self._stop = stop
         self.number: Optional[int] = None
         """None until the call is stored."""
         self.is_withdrawn = False
+        self.must_stop = False
 
     def cancel(self) -> bool:
         if self.may_wait():
             self._withdraw([self])
         return self.is_withdrawn and super().cancel()
+
+    def stop(self) -> None:
+        """Cancels the call, or else kills its process. It returns before that happens.
+
+        The future then raises CallStopped, unless the call has ended first. Raises Unavailable.
+        """
+        if not self.cancel() and not self.done():
+            self.must_stop = True
+            self._stop(self)
 
     def may_wait(self) -> bool:
         """Returns False if the call is known to run or to be over."""

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import math
 import pickle
+import sys
 import zlib
 from typing import Any, Iterable, List, NamedTuple, Tuple, Union
+
+from .._common.limits import OUTPUT_CHARACTERS_MAX
 
 Piece = Union[bytes, str]
 """Bytes, or the name of the blob that has them."""
@@ -15,6 +19,19 @@ FAILED = 2
 """The worker couldn't run the call, so it isn't finished."""
 NOT_PICKLABLE = 3
 """The function returned a value that can't be pickled."""
+STOPPED = 4
+TIMED_OUT = 5
+_ERROR_NAMES = {
+    FAILED: "WorkerFailed",
+    NOT_PICKLABLE: "NotPicklable",
+    STOPPED: "CallStopped",
+    TIMED_OUT: "CallTimedOut",
+}
+
+STDOUT = 1
+STDERR = 2
+LOG = 3
+"""The warnings of this package, one in each line."""
 
 
 class Call(NamedTuple):
@@ -22,6 +39,12 @@ class Call(NamedTuple):
     """Identifies it when the script runs again. Empty if the executor has no name."""
     pieces: Tuple[Piece, ...]
     """Those of `dump_call`."""
+    modules: str = ""
+    """The blob with the local modules that it needs, or ""."""
+    timeout_s: float = math.inf
+
+    def blob_names(self) -> List[str]:
+        return [piece for piece in (*self.pieces, self.modules) if isinstance(piece, str) and piece]
 
 
 class Outcome(NamedTuple):
@@ -30,6 +53,40 @@ class Outcome(NamedTuple):
     """The pickled value or exception."""
     text: str = ""
     """The traceback, or why there is no value."""
+    exception: str = ""
+    """The type and message of the exception that the function has raised."""
+
+    def failure(self) -> str:
+        """Returns `TYPE: MESSAGE`, or "" if the call has returned a value."""
+        if self.kind in (RETURNED, RAISED):
+            return self.exception
+        return f"{_ERROR_NAMES[self.kind]}: {self.text}"
+
+
+STOPPED_CALL = Outcome(STOPPED, b"", "the call was stopped")
+
+
+class Printed(NamedTuple):
+    stream: int
+    text: str
+
+
+_DROPPED = Printed(STDERR, "[some output is only in the log of a runner: gridctl job logs]\n")
+
+
+def newest_output(printed: List[Printed]) -> List[Printed]:
+    """Drops the oldest parts of a flood, and says so."""
+    characters = sum(len(part.text) for part in printed)
+    start = 0
+    while characters > OUTPUT_CHARACTERS_MAX:
+        characters -= len(printed[start].text)
+        start += 1
+    return [_DROPPED, *printed[start:]] if start else printed
+
+
+def python_version() -> str:
+    """Pickled code runs only with the same version."""
+    return f"{sys.implementation.name} {sys.version_info.major}.{sys.version_info.minor}"
 
 
 def pack(rows: Iterable[Tuple[Any, ...]]) -> bytes:
@@ -44,3 +101,7 @@ def unpack_calls(data: bytes) -> List[Call]:
 
 def unpack_outcomes(data: bytes) -> List[Outcome]:
     return list(map(Outcome._make, pickle.loads(zlib.decompress(data))))
+
+
+def unpack_output(data: bytes) -> List[Printed]:
+    return list(map(Printed._make, pickle.loads(zlib.decompress(data))))

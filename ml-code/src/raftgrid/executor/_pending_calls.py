@@ -4,14 +4,14 @@ until the pool reads its outcome. These classes use no cluster and no lock."""
 from __future__ import annotations
 
 from collections import Counter, deque
-from typing import Deque, Dict, Iterable, Iterator, List, Optional, Tuple
+from typing import Any, Deque, Dict, Iterable, Iterator, List, Optional, Tuple
 
 from .._common.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX, UNSTORED_BYTES_MAX
 from ._future import CallFuture
 from ._messages import Call
 from ._work_queue import WorkQueue
 
-Submitted = Tuple[Call, CallFuture]
+Submitted = Tuple[Call, CallFuture[Any]]
 
 
 class Backlog:
@@ -28,10 +28,10 @@ class Backlog:
     def is_full(self) -> bool:
         return self._size_bytes > UNSTORED_BYTES_MAX
 
-    def futures(self) -> List[CallFuture]:
+    def futures(self) -> List[CallFuture[Any]]:
         return [future for _, future in self._calls]
 
-    def add(self, call: Call, future: CallFuture) -> None:
+    def add(self, call: Call, future: CallFuture[Any]) -> None:
         self._calls.append((call, future))
         self._size_bytes += _size_bytes(call)
 

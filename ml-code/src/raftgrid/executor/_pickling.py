@@ -8,14 +8,17 @@ import io
 import pickle
 import sys
 import traceback
-from typing import Any, Callable, Dict, List, Sequence, Set, Tuple
+from types import CodeType, FunctionType, ModuleType
+from typing import Any, Callable, Dict, FrozenSet, List, NamedTuple, Sequence, Set, Tuple
 
 import cloudpickle
 
 from .._common.limits import BLOB_BYTES_MIN
 from .._common.redaction import Redaction
-from ..errors import NotPicklable, RemoteError, WorkerFailed
-from ._messages import FAILED, NOT_PICKLABLE, RAISED, RETURNED, Outcome
+from ..errors import CallStopped, CallTimedOut, NotPicklable, RemoteError, WorkerFailed
+from . import _unpicklable
+from ._imports import imports_of_code
+from ._messages import FAILED, NOT_PICKLABLE, RAISED, RETURNED, STOPPED, TIMED_OUT, Outcome
 
 Invocation = Tuple[Callable[..., Any], Tuple[Any, ...], Dict[str, Any]]
 
@@ -32,6 +35,26 @@ _GLOBAL_GENERATORS = {
 """By class: a module, and its name for the generator or for a method of it. `from random import
 random` holds one, and its copies would all draw the same numbers."""
 _CACHED_FUNCTION = type(functools.cache(abs))
+_PICKLED_BY_NAME = (type, FunctionType, _CACHED_FUNCTION)
+_ERRORS = {
+    FAILED: WorkerFailed,
+    NOT_PICKLABLE: NotPicklable,
+    STOPPED: CallStopped,
+    TIMED_OUT: CallTimedOut,
+}
+
+
+class Pickled(NamedTuple):
+    pickles: List[memoryview]
+    buffers: List[memoryview]
+    """The large arrays, without a copy."""
+    modules: FrozenSet[str]
+    """The top-level modules that a worker imports for the pickles, or for the code in them."""
+
+    @property
+    def pieces(self) -> List[memoryview]:
+        """The pickles, an empty piece, and the arrays."""
+        return [*self.pickles, memoryview(b""), *self.buffers]
 
 
 class Pickler(cloudpickle.Pickler):
@@ -60,18 +83,26 @@ def _cached(function: Callable[..., Any], parameters: Dict[str, Any]) -> Any:
 
 
 class _CallPickler(Pickler):
-    """Notes the classes that the script defines at its top level."""
+    """Notes the classes that the script defines at its top level, and the modules in use."""
 
     def __init__(
         self, file: io.BytesIO, buffer_callback: Callable[[pickle.PickleBuffer], bool]
     ) -> None:
         super().__init__(file, 5, buffer_callback)
         self.script_classes: List[type] = []
+        self.modules: Set[str] = set()
 
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, type) and _is_script_class(value):
             self.script_classes.append(value)
-        return super().reducer_override(value)
+        reduced = super().reducer_override(value)
+        if isinstance(value, CodeType):
+            self.modules |= imports_of_code(value)
+        elif isinstance(value, ModuleType):
+            self.modules.add(value.__name__.partition(".")[0])
+        elif reduced is NotImplemented and isinstance(value, _PICKLED_BY_NAME):
+            self.modules.add(str(value.__module__).partition(".")[0])
+        return reduced
 
 
 class _OutcomePickler(Pickler):
@@ -95,9 +126,9 @@ def _is_script_class(kind: type) -> bool:
     )
 
 
-def _dump_in_turn(values: Sequence[Any]) -> Tuple[List[memoryview], List[memoryview]]:
-    """Returns a pickle for each value, and the large arrays without a copy. The last pickle ends
-    with the classes of the script. A pickle refers to the objects of those before it."""
+def _dump_in_turn(values: Sequence[Any]) -> Pickled:
+    """Makes a pickle for each value. The last one ends with the classes of the script. A pickle
+    refers to the objects of those before it."""
     file = io.BytesIO()
     buffers = []
 
@@ -114,7 +145,8 @@ def _dump_in_turn(values: Sequence[Any]) -> Tuple[List[memoryview], List[memoryv
         pickler.dump(value)
     pickler.dump(list(pickler.script_classes))
     data = memoryview(file.getvalue())
-    return [data[start:end] for start, end in zip(starts, [*starts[1:], len(data)])], buffers
+    pickles = [data[start:end] for start, end in zip(starts, [*starts[1:], len(data)])]
+    return Pickled(pickles, buffers, frozenset(pickler.modules))
 
 
 def _parts(value: Any) -> Sequence[Any]:
@@ -142,8 +174,7 @@ def _large_values(invocation: Invocation) -> List[Any]:
         if parts:
             size = sum(search(part, depth + 1) for part in parts)
         else:
-            pickles, _ = _dump_in_turn([value])
-            size = len(pickles[0])
+            size = len(_dump_in_turn([value]).pickles[0])
         if size < BLOB_BYTES_MIN:
             return size
         if parts:
@@ -159,23 +190,30 @@ def _large_values(invocation: Invocation) -> List[Any]:
     return [value for _, value in items] + containers
 
 
-def dump_call(invocation: Invocation) -> List[memoryview]:
-    """Returns pickles, an empty piece, and the large arrays. Raises NotPicklable.
-
-    Each large value has a pickle of its own, so calls with the same value have an equal piece.
-    """
+def dump_call(invocation: Invocation) -> Pickled:
+    """Gives each large value a pickle of its own, so calls with the same value have an equal piece.
+    Raises NotPicklable."""
     try:
-        pickles, buffers = _dump_in_turn([invocation])
-        if len(pickles[0]) >= BLOB_BYTES_MIN:
-            pickles.clear()  # frees their memory
-            pickles, buffers = _dump_in_turn([*_large_values(invocation), invocation])
+        pickled = _dump_in_turn([invocation])
+        if len(pickled.pickles[0]) < BLOB_BYTES_MIN:
+            return pickled
+        pickled.pickles.clear()  # frees their memory
+        return _dump_in_turn([*_large_values(invocation), invocation])
     except Exception as error:
         name = getattr(invocation[0], "__qualname__", type(invocation[0]).__name__)
+        culprit = _unpicklable.describe(invocation, _can_pickle)
         raise NotPicklable(
-            f"failed to pickle the call of {name}: {error}; "
+            f"failed to pickle the call of {name}: {f'{culprit}: ' if culprit else ''}{error}; "
             "try: make files, locks and connections inside the function"
         ) from error
-    return [*pickles, memoryview(b""), *buffers]
+
+
+def _can_pickle(value: Any) -> bool:
+    try:
+        _dump_in_turn([value])
+    except Exception:
+        return False
+    return True
 
 
 def _load_call(pieces: Sequence[Any]) -> Tuple[Invocation, List[type]]:
@@ -188,10 +226,12 @@ def _load_call(pieces: Sequence[Any]) -> Tuple[Invocation, List[type]]:
 
 def run_call(pieces: Sequence[Any], redaction: Redaction) -> Outcome:
     """Calls the function of `dump_call`. The outcome has no secret, because readers can see it."""
-    kind, data, text = _call(pieces)
+    kind, data, text, exception = _call(pieces)
     assert isinstance(data, bytes)
     if kind != RETURNED:
-        return Outcome(kind, redaction.pickle(data) or b"", redaction.text(text)[-_TEXT_MAX:])
+        text = redaction.text(text)[-_TEXT_MAX:]
+        exception = redaction.text(exception)[:_TEXT_MAX]
+        return Outcome(kind, redaction.pickle(data) or b"", text, exception)
     secret = redaction.find(data)
     if secret is None:
         return Outcome(RETURNED, data)
@@ -202,10 +242,10 @@ def run_call(pieces: Sequence[Any], redaction: Redaction) -> Outcome:
 def _call(pieces: Sequence[Any]) -> Outcome:
     try:
         (function, args, kwargs), script_classes = _load_call(pieces)
-    except Exception as error:
+    except (Exception, SystemExit) as error:
         hint = (
-            "Executor(folder='.') for your own modules, "
-            "or Executor(requirements=[...]) for packages"
+            "Executor(requirements=[...]) for packages, "
+            "or Executor(folder='.') for modules that are imported by a computed name"
         )
         return Outcome(
             FAILED,
@@ -216,20 +256,34 @@ def _call(pieces: Sequence[Any]) -> Outcome:
     try:
         value = function(*args, **kwargs)
     except BaseException as error:  # also SystemExit, as in ProcessPoolExecutor
-        frames = error.__traceback__ and error.__traceback__.tb_next
-        text = "".join(traceback.format_exception(type(error), error, frames))
-        try:
-            return Outcome(RAISED, dump(error), text)
-        except Exception:
-            return Outcome(RAISED, b"", text)
+        return _raised(error, dump)
     try:
         return Outcome(RETURNED, dump(value))
+    except SystemExit as error:
+        return _raised(error, dump)
     except Exception as error:
         return Outcome(
             NOT_PICKLABLE,
             b"",
             f"failed to pickle the result: {error}; try: return plain data",
         )
+
+
+def _raised(error: BaseException, dump: Callable[[Any], bytes]) -> Outcome:
+    frames = error.__traceback__ and error.__traceback__.tb_next
+    text = "".join(traceback.format_exception(type(error), error, frames))
+    exception = f"{type(error).__name__}: {_message_of(error)}"
+    try:
+        return Outcome(RAISED, dump(error), text, exception)
+    except (Exception, SystemExit):
+        return Outcome(RAISED, b"", text, exception)
+
+
+def _message_of(error: BaseException) -> str:
+    try:
+        return str(error)
+    except Exception:
+        return ""
 
 
 def _dump_outcome(script_classes: Sequence[type], value: Any) -> bytes:
@@ -240,20 +294,18 @@ def _dump_outcome(script_classes: Sequence[type], value: Any) -> bytes:
 
 def load_outcome(outcome: Outcome, data: bytes) -> Tuple[Any, Any]:
     """Returns the value and None, or None and the exception. `data` has the bytes of its piece."""
-    if outcome.kind == FAILED:
-        return None, WorkerFailed(outcome.text)
-    if outcome.kind == NOT_PICKLABLE:
-        return None, NotPicklable(outcome.text)
+    if outcome.kind in _ERRORS:
+        return None, _ERRORS[outcome.kind](outcome.text)
     if outcome.kind == RETURNED:
         try:
             return pickle.loads(data), None
-        except Exception as error:
+        except (Exception, SystemExit) as error:
             hint = "define its classes in this script, and install the packages of the workers"
             return None, NotPicklable(f"failed to unpickle the result: {error!r}; try: {hint}")
     remote = RemoteError(f"on the worker:\n{outcome.text.rstrip()}")
     try:
         raised = pickle.loads(data)
         raised.__cause__ = remote
-    except Exception:
+    except (Exception, SystemExit):
         return None, remote
     return None, raised

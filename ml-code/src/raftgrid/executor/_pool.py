@@ -5,18 +5,19 @@ from __future__ import annotations
 import contextlib
 import functools
 import logging
+import sys
 import threading
 import time
 from concurrent.futures import InvalidStateError
-from typing import Dict, List, Optional
+from typing import Any, Dict, List, Optional
 
 from .._common.limits import RUNNER_CHECK_S
 from ..errors import NotFound, RaftgridError, Unavailable
-from ._arguments import Arguments, blob_names
+from ._arguments import Arguments
 from ._blobs import Blobs
 from ._fleet import Fleet
 from ._future import CallFuture
-from ._messages import FAILED, RETURNED, Call, Outcome
+from ._messages import FAILED, LOG, RETURNED, STDOUT, STOPPED_CALL, Call, Outcome, Printed
 from ._pending_calls import Backlog, OpenCalls, Submitted
 from ._pickling import load_outcome
 from ._store import Store
@@ -61,7 +62,7 @@ class Pool:
         self._is_flushed = True
         """All calls are stored, and have runners."""
         self._backlog = Backlog()
-        self._futures: Dict[int, CallFuture] = {}
+        self._futures: Dict[int, CallFuture[Any]] = {}
         """The futures of stored calls, by number."""
         self._unadopted: Dict[int, Outcome] = {}
         """Outcomes of earlier calls that have no future yet."""
@@ -78,6 +79,8 @@ class Pool:
         self._next_number = 0
         self._runner_check_due = 0.0
         self._has_stored = False
+        self._outputs_shown = 0
+        self._output_check_due = 0.0
 
     def attach(self) -> None:
         """Creates the pool in the cluster, or reads what it has."""
@@ -94,7 +97,7 @@ class Pool:
             keys_by_start[start] = [call.key for call in calls]
             for number, call in enumerate(calls, start):
                 if number not in self._unadopted:
-                    self._held[number] = blob_names(call.pieces)
+                    self._held[number] = call.blob_names()
                     self._arguments.hold(self._held[number])
         for start, keys in sorted(keys_by_start.items()):
             end = start + len(keys)
@@ -113,9 +116,9 @@ class Pool:
                 return "finished" if self._unadopted[number].kind == RETURNED else "failed"
             return "waiting" if self._work_queue.is_waiting(number) else "running"
 
-    def adopt(self, number: int) -> CallFuture:
+    def adopt(self, number: int) -> CallFuture[Any]:
         """Returns the future of an earlier call. Call it once for each."""
-        future = CallFuture(self._withdraw_for_cancel)
+        future = self._new_future()
         with self._changed:
             self._raise_if_failed()
             outcome = self._unadopted.get(number)
@@ -126,9 +129,9 @@ class Pool:
             self._complete(future, outcome)
         return future
 
-    def add(self, call: Call) -> CallFuture:
+    def add(self, call: Call) -> CallFuture[Any]:
         """Queues a call that holds its arguments. It waits while many bytes aren't stored yet."""
-        future = CallFuture(self._withdraw_for_cancel)
+        future = self._new_future()
         with self._changed:
             # The callback of a future runs on the thread that makes room.
             may_wait = threading.current_thread() is not self._thread
@@ -153,14 +156,18 @@ class Pool:
             if future.is_withdrawn:
                 future.cancel()
 
-    def close(self, detach: bool = False) -> None:
+    def join(self, detach: bool = False) -> None:
         """Waits for all futures. With `detach`, they fail instead, and their calls continue."""
         with self._changed:
             self._is_detached |= detach
             thread = self._thread
         self._wake.set()
-        if thread is not None:
+        # The callback of a future runs on that thread.
+        if thread is not None and thread is not threading.current_thread():
             thread.join()
+
+    def dismiss_runners(self) -> None:
+        """Lets the runners end when no call is left."""
         if self._failure is None:
             self._fleet.close()
 
@@ -171,6 +178,10 @@ class Pool:
     def is_idle(self) -> bool:
         with self._changed:
             return not self._backlog and all(it.done() for it in reversed(self._futures.values()))
+
+    @property
+    def has_failed(self) -> bool:
+        return self._failure is not None
 
     @property
     def is_unavailable(self) -> bool:
@@ -184,14 +195,25 @@ class Pool:
         if self._failure is not None:
             raise self._failure
 
-    def _all_futures(self) -> List[CallFuture]:
+    def _all_futures(self) -> List[CallFuture[Any]]:
         return self._backlog.futures() + list(self._futures.values())
 
-    def _register(self, number: int, future: CallFuture) -> None:
+    def _new_future(self) -> CallFuture[Any]:
+        return CallFuture(self._withdraw_for_cancel, self._stop)
+
+    def _stop(self, future: CallFuture[Any]) -> None:
+        with self._cancelling:
+            number = future.number
+            if number is not None and self._thread is not None:
+                store = self._store.copy()
+                store.work_queue()
+                store.update(lambda queue: queue.stop(number, self._open.batch_of))
+
+    def _register(self, number: int, future: CallFuture[Any]) -> None:
         future.number = number
         self._futures[number] = future
 
-    def _withdraw_for_cancel(self, futures: List[CallFuture]) -> None:
+    def _withdraw_for_cancel(self, futures: List[CallFuture[Any]]) -> None:
         """Withdraws the calls that no runner has taken, with one write, and marks their futures."""
         with self._cancelling:
             if self._thread is None:
@@ -253,6 +275,7 @@ class Pool:
         with self._cancelling:
             self._work_queue = self._store.work_queue()
             self._mark_running()
+        self._show_output_if_due()
         self._collect_outcomes()
 
     def _turn(self) -> bool:
@@ -274,7 +297,7 @@ class Pool:
             future.complete(error=RaftgridError(_DETACHED))
         return False
 
-    def _retire_thread(self) -> List[CallFuture]:
+    def _retire_thread(self) -> List[CallFuture[Any]]:
         """Forgets the thread and all futures, and returns the futures. It needs the lock."""
         futures = self._all_futures()
         self._backlog = Backlog()
@@ -296,7 +319,7 @@ class Pool:
                     self._put_calls([call for call, _ in batch])
         finally:
             for call, future in cancelled:
-                self._arguments.release(blob_names(call.pieces))
+                self._arguments.release(call.blob_names())
                 future.complete()
 
     def _put_calls(self, calls: List[Call]) -> None:
@@ -306,7 +329,7 @@ class Pool:
         start = self._next_number
         self._next_number += len(calls)
         for number, call in enumerate(calls, start):
-            self._held[number] = blob_names(call.pieces)
+            self._held[number] = call.blob_names()
         self._store.put_calls(start, calls)
         self._open.add(start, range(start, self._next_number))
 
@@ -319,13 +342,24 @@ class Pool:
                 count,
             )
 
+    def _show_output_if_due(self) -> None:
+        """Shows the output of calls before their futures end, and from time to time."""
+        is_announced = self._work_queue.outputs != self._outputs_shown
+        may_be_live = bool(self._work_queue.claims) and time.monotonic() >= self._output_check_due
+        if is_announced or may_be_live:
+            self._outputs_shown = self._work_queue.outputs
+            self._output_check_due = time.monotonic() + RUNNER_CHECK_S
+            for printed in self._store.take_output():
+                _show(printed)
+
     def _collect_outcomes(self) -> None:
         for first in self._open.ended_in(self._work_queue):
             # One key has the outcomes of consecutive calls. A withdrawn call has no key.
             future = self._futures.get(first)
             is_withdrawn = future is not None and future.is_withdrawn
             outcomes = [] if is_withdrawn else self._store.outcomes(first)
-            for number, outcome in enumerate(outcomes or [_WITHDRAWN], first):
+            missing = STOPPED_CALL if future is not None and future.must_stop else _WITHDRAWN
+            for number, outcome in enumerate(outcomes or [missing], first):
                 self._deliver(number, outcome)
             if outcomes and not self._is_durable:
                 self._store.delete_outcomes(first)
@@ -356,7 +390,7 @@ class Pool:
         if finished_batch is not None:
             self._store.delete_calls(finished_batch)
 
-    def _complete(self, future: CallFuture, outcome: Outcome) -> None:
+    def _complete(self, future: CallFuture[Any], outcome: Outcome) -> None:
         try:
             value, error = load_outcome(outcome, self._blobs.get(outcome.piece))
         except NotFound as missing:
@@ -371,10 +405,17 @@ class Pool:
         reason = self._fleet.check(self._max_workers)
         self._runner_check_due = time.monotonic() + RUNNER_CHECK_S
         if reason is not None:
-            batch_of = self._open.batch_of
-            for number in self._store.update(lambda queue: queue.withdraw(batch_of, batch_of)):
-                self._deliver(number, Outcome(FAILED, b"", reason))
+            self._fail_waiting_calls(Outcome(FAILED, b"", reason))
         return True
+
+    def _fail_waiting_calls(self, outcome: Outcome) -> None:
+        def withdraw(work_queue: WorkQueue) -> List[int]:
+            numbers = work_queue.withdraw(self._open, self._open.batch_of)
+            work_queue.count([outcome.failure()] * len(numbers))
+            return numbers
+
+        for number in self._store.update(withdraw):
+            self._deliver(number, outcome)
 
     def _fail(self, error: BaseException) -> None:
         if isinstance(error, Unavailable) and self._is_durable:
@@ -390,3 +431,16 @@ class Pool:
             # The error may come from a callback of this future.
             with contextlib.suppress(InvalidStateError, RuntimeError):
                 future.complete(error=error)
+
+
+def _show(printed: Printed) -> None:
+    if printed.stream == LOG:
+        for line in printed.text.splitlines():
+            _log.warning("in a call: %s", line)
+        return
+    file = sys.stdout if printed.stream == STDOUT else sys.stderr
+    # A stream that is closed, or that can't encode a letter, must not fail the calls.
+    with contextlib.suppress(AttributeError, OSError, ValueError):
+        encoding = file.encoding or "utf-8"
+        file.write(printed.text.encode(encoding, "replace").decode(encoding))
+        file.flush()

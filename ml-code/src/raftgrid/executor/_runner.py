@@ -3,38 +3,37 @@
 from __future__ import annotations
 
 import os
-import re
 import sys
-import tempfile
 import time
 from collections import Counter
-from pathlib import Path
-from typing import Dict, List, Optional, Sequence, Tuple
+from typing import Callable, List, Optional, Sequence, Tuple
 
 from .._client.control_plane import client_from_environment
 from .._common.limits import (
     BATCH_BYTES_MAX,
     BATCH_CALLS_MAX,
-    BLOB_CACHE_BYTES_MAX,
     CLAIM_MAX_S,
     CLAIM_MIN_S,
     CLAIM_OVERHEAD,
     CRASHES_MAX,
+    RUNNER_CHECK_S,
     RUNNER_IDLE_S,
+    RUNNER_YIELD_S,
 )
-from .._generated import exit_code
+from .._common.redaction import TASK_SECRETS
+from .._common.services import Service
+from .._generated import exit_code, task_pb2
 from ..errors import LeaseLost, NotFound, RaftgridError, Unavailable
 from ..kv import Keys
 from ._blobs import Blobs
-from ._messages import FAILED, Call, Outcome, Piece
+from ._downloads import Downloads
+from ._messages import FAILED, STOPPED_CALL, TIMED_OUT, Call, Outcome, Piece, python_version
+from ._output import Output
 from ._process import Crashed, Process
 from ._store import Deleted, Store
 from ._work_queue import Claim, Span, WorkQueue
 
-
-def python_version() -> str:
-    """Pickled code runs only with the same version."""
-    return f"{sys.implementation.name} {sys.version_info.major}.{sys.version_info.minor}"
+_TASKS = Service(task_pb2, "TaskService")
 
 
 def main() -> None:
@@ -47,11 +46,24 @@ def main() -> None:
     client = client_from_environment(waits=True)
     keys = Keys.for_task(client).without_job()
     keys.prefix = key_prefix
-    attempt = os.environ["RAFTGRID_TASK"], int(os.environ["RAFTGRID_LEASE_EPOCH"])
+    task = os.environ["RAFTGRID_TASK"]
+    epoch = int(os.environ["RAFTGRID_LEASE_EPOCH"])
+
+    def is_node_wanted() -> bool:
+        request = task_pb2.ExplainTaskRequest(task_id=task)
+        return client.call(_TASKS, "ExplainTask", request).is_node_wanted
+
     try:
-        Runner(Store(keys), Blobs(client, blob_prefix), *attempt).run()
+        Runner(Store(keys), Blobs(client, blob_prefix), task, epoch).run(is_node_wanted)
     except Deleted:
         pass
+
+
+class _Interrupted(Exception):
+    """The running call must end with this outcome."""
+
+    def __init__(self, outcome: Outcome) -> None:
+        self.outcome = outcome
 
 
 class Runner:
@@ -68,25 +80,28 @@ class Runner:
         """Calls of the next claim. It grows while they are short."""
         self._claim_s = CLAIM_MIN_S
         self._crashes: Counter[int] = Counter()
-        self._folder = Path(tempfile.mkdtemp())
-        self._file_sizes: Dict[str, int] = {}
-        """The blobs in the folder. The one that was used last comes last."""
+        self._downloads = Downloads(blobs)
+        self._output = Output(TASK_SECRETS)
+        self._has_new_output = False
 
-    def run(self) -> None:
-        """Returns when no calls have come for some time."""
+    def run(self, is_node_wanted: Callable[[], bool]) -> None:
+        """Returns when it has no calls, and its slot is better given back."""
         self._store.work_queue()
         self._store.update(self._take_over)
-        idle_until = 0.0
+        idle_since = time.monotonic()
         while True:
             span = self._store.update(self._claim)
             if span is not None:
                 self._run(span)
-                idle_until = time.monotonic() + RUNNER_IDLE_S
+                idle_since = time.monotonic()
                 continue
             work_queue = self._store.work_queue()
             if work_queue.waiting:
                 continue
-            if work_queue.is_closed or time.monotonic() >= idle_until:
+            idle_s = time.monotonic() - idle_since
+            if work_queue.is_closed or idle_s >= RUNNER_IDLE_S:
+                return
+            if idle_s >= RUNNER_YIELD_S and is_node_wanted():
                 return
             self._store.wait_for_change(self._store.revision)
 
@@ -95,9 +110,11 @@ class Runner:
         blame."""
         claim = work_queue.claims.get(self._task)
         if claim is not None and claim.epoch < self._epoch:
+            outcomes = self._store.outcomes_of(claim)
             work_queue.note_death(self._task)
+            work_queue.count(map(Outcome.failure, outcomes))
             work_queue.claims[self._task] = Claim(claim.span, self._epoch)
-            work_queue.release(self._task, self._store.first_open(claim), keep=1)
+            work_queue.release(self._task, claim.span.start + len(outcomes), keep=1)
 
     def _claim(self, work_queue: WorkQueue) -> Optional[Span]:
         batch = work_queue.first_batch()
@@ -123,32 +140,19 @@ class Runner:
         batch = self._calls(span.batch)
         if batch is None:
             raise Deleted()
+        stopped = self._store.last_work_queue().stopped
+        if span.start in stopped:
+            return self._finish(span.start, [STOPPED_CALL])
+        end = min([span.end, *(number for number in stopped if number > span.start)])
+        calls = batch[span.start - span.batch : end - span.batch]
         try:
-            calls = self._stage(batch[span.start - span.batch : span.end - span.batch])
+            process = self._process_for(calls[0])
+            staged = self._stage(calls, process)
         except NotFound as error:
             return self._finish(span.start, [Outcome(FAILED, b"", str(error))])
-        process = self._process or Process()
-        self._process = process
-        deadline = time.monotonic() + self._claim_s
-        process.start(calls, deadline)
-        outcomes: List[Outcome] = []
-        start = span.start
-        is_late = False
-        try:
-            for _ in calls:
-                if not is_late and not self._has_message(process, deadline):
-                    # After the deadline, the process starts no further call.
-                    self._finish(start, outcomes, keep=1)
-                    start = start + len(outcomes)
-                    outcomes = []
-                    is_late = True
-                outcome = process.receive()
-                if outcome is None:
-                    break
-                outcomes.append(outcome)
-        except Crashed as crash:
-            self._process = None
-            outcomes += self._after_crash(start + len(outcomes), crash)
+        deadline = time.monotonic() + min(self._claim_s, *(call.timeout_s for call in calls))
+        process.start(staged, deadline)
+        start, outcomes = self._receive(process, span.start, calls[: len(staged)], deadline)
         done = start + len(outcomes) - span.start
         is_quick = time.monotonic() < deadline
         self._count = (
@@ -158,10 +162,61 @@ class Runner:
         )
         self._finish(start, outcomes)
 
+    def _receive(
+        self, process: Process, start: int, calls: Sequence[Call], deadline: float
+    ) -> Tuple[int, List[Outcome]]:
+        """Returns the outcomes that aren't stored yet, after the number of their first call."""
+        outcomes: List[Outcome] = []
+        is_late = False
+        try:
+            for call in calls:
+                began = time.monotonic()
+                if not is_late and not self._is_ready(process, deadline):
+                    # After the deadline, the process starts no further call.
+                    self._finish(start, outcomes, keep=1)
+                    start += len(outcomes)
+                    outcomes = []
+                    is_late = True
+                    self._attend(process, start, call, began)
+                outcome = process.receive()
+                if outcome is None:
+                    break
+                outcomes.append(outcome)
+        except Crashed as crash:
+            self._process = None
+            outcomes += self._after_crash(start + len(outcomes), crash)
+        except _Interrupted as interrupted:
+            self._end_process()
+            outcomes.append(interrupted.outcome)
+        return start, outcomes
+
     @staticmethod
-    def _has_message(process: Process, deadline: float) -> bool:
+    def _is_ready(process: Process, deadline: float) -> bool:
         """If it returns False, it has looked after the deadline."""
-        return process.has_message(deadline - time.monotonic()) or process.has_message(0.0)
+        return process.is_ready(deadline - time.monotonic()) or process.is_ready(0.0)
+
+    def _attend(self, process: Process, number: int, call: Call, began: float) -> None:
+        """Forwards the output of a long call until it ends. Raises _Interrupted."""
+        while True:
+            left_s = began + call.timeout_s - time.monotonic()
+            if process.is_ready(min(left_s, RUNNER_CHECK_S)):
+                return
+            if left_s <= RUNNER_CHECK_S:
+                cause = f"the call was stopped after its limit of {call.timeout_s:g} s"
+                raise _Interrupted(Outcome(TIMED_OUT, b"", f"{cause}; try: more run_timeout_s"))
+            self._store_output()
+            if number in self._store.work_queue().stopped:
+                raise _Interrupted(STOPPED_CALL)
+
+    def _end_process(self) -> None:
+        if self._process is not None:
+            self._process.kill()
+        self._process = None
+
+    def _store_output(self) -> None:
+        if printed := self._output.take():
+            self._store.add_output(self._task, printed)
+            self._has_new_output = True
 
     def _after_crash(self, number: int, crash: Crashed) -> List[Outcome]:
         self._store.update(lambda work_queue: self._own(work_queue).note_death(self._task))
@@ -177,10 +232,15 @@ class Runner:
         """Stores the outcomes. It then keeps the next `keep` calls of the claim, or else takes a
         new claim."""
         began = time.monotonic()
+        self._store_output()
+        has_new_output = self._has_new_output
+        self._has_new_output = False
+        failures = []
         rows = []
         size = 0
         for index, outcome in enumerate(outcomes, 1):
             rows.append(outcome := self._without_large_piece(outcome))
+            failures.append(outcome.failure())
             size += len(outcome.piece) + len(outcome.text)
             if size >= BATCH_BYTES_MAX or index == len(outcomes):
                 self._store.put_outcomes(start + index - len(rows), rows)
@@ -189,6 +249,8 @@ class Runner:
 
         def release(work_queue: WorkQueue) -> None:
             self._own(work_queue).release(self._task, start + len(outcomes), keep)
+            work_queue.count(failures)
+            work_queue.outputs += has_new_output
             self._claim(work_queue)
 
         # Other runners have changed it, and a read costs less than a write that fails.
@@ -207,39 +269,35 @@ class Runner:
     def _without_large_piece(self, outcome: Outcome) -> Outcome:
         assert isinstance(outcome.piece, bytes)
         try:
-            return Outcome(outcome.kind, self._blobs.put_result(outcome.piece), outcome.text)
+            return outcome._replace(piece=self._blobs.put_result(outcome.piece))
         except (LeaseLost, Unavailable):
             raise
         except RaftgridError as error:
             return Outcome(FAILED, b"", f"{error}; try: gridctl artifact ls --usage")
 
-    def _stage(self, calls: Sequence[Call]) -> List[Tuple[Piece, ...]]:
+    def _process_for(self, call: Call) -> Process:
+        """Returns a process with the call's version of its modules. Raises NotFound."""
+        self._downloads.make_room(call.blob_names())
+        if self._process is None or not self._add_modules(call, self._process):
+            self._end_process()
+            self._process = Process(self._output.writers)
+            self._add_modules(call, self._process)
+        return self._process
+
+    def _add_modules(self, call: Call, process: Process) -> bool:
+        return not call.modules or process.add_modules(self._downloads.path(call.modules))
+
+    def _stage(self, calls: Sequence[Call], process: Process) -> List[Tuple[Piece, ...]]:
         """Downloads blobs, and replaces their names with paths. It stops before a later call that
-        needs a download, because that would delay the earlier ones."""
+        needs a download or another process, because that would delay the earlier ones."""
         staged: List[Tuple[Piece, ...]] = []
         for call in calls:
-            names = [piece for piece in call.pieces if isinstance(piece, str)]
-            if staged and not all(name in self._file_sizes for name in names):
+            if staged and not self._downloads.has_all(call.blob_names()):
                 break
-            if not staged:
-                self._evict(names)
-            for name in names:
-                self._file_sizes[name] = self._file_sizes.pop(name, 0) or self._download(name)
-            staged.append(
-                tuple(it if isinstance(it, bytes) else str(self._folder / it) for it in call.pieces)
-            )
+            if not self._add_modules(call, process):
+                break
+            staged.append(tuple(map(self._staged_piece, call.pieces)))
         return staged
 
-    def _download(self, name: str) -> int:
-        if not re.fullmatch(r"[\w-]+", name):
-            raise NotFound(f"the call names the invalid argument {name!r}; try: submit it again")
-        with open(self._folder / name, "wb") as file:
-            self._blobs.get_into(name, file)
-            return file.tell()
-
-    def _evict(self, needed: Sequence[str]) -> None:
-        size = sum(self._file_sizes.values())
-        for name in list(self._file_sizes):
-            if size > BLOB_CACHE_BYTES_MAX and name not in needed:
-                size -= self._file_sizes.pop(name)
-                (self._folder / name).unlink()
+    def _staged_piece(self, piece: Piece) -> Piece:
+        return piece if isinstance(piece, bytes) else str(self._downloads.path(piece))

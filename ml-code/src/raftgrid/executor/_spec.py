@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
-from typing import Any, Dict, Mapping, NamedTuple, Tuple
+from pathlib import Path
+from typing import Any, Dict, Mapping, NamedTuple, Optional, Tuple
 
-from ..client._job_file import plain
+from ..client._job_file import from_wire, plain
 from ..errors import Refused
 from ._fingerprint import fingerprint
 from ._folder import Folders
@@ -13,8 +14,8 @@ from ._folder import Folders
 _ENVIRONMENT_KEYS = ("env", "image", "requirements", "secrets")
 """These can change the result of a call. The other keys of [task] say where and when it runs."""
 _UNSUPPORTED = {
-    "run_timeout": "it would limit a runner, not a call; try: signal.alarm() inside the function",
-    "initializer": "try: a function with functools.cache, in a module of `folder`",
+    "run_timeout": "it would limit a runner, not a call; try: run_timeout_s=SECONDS",
+    "initializer": "try: a function with functools.cache, in a module of your own",
 }
 
 
@@ -33,12 +34,12 @@ class PoolSpec(NamedTuple):
         for key, hint in _UNSUPPORTED.items():
             if key in options:
                 raise ValueError(f"an executor has no `{key}`: {hint}")
+        if isinstance(options.get("requirements"), (str, os.PathLike)):
+            options = {**options, "requirements": Path(options["requirements"])}
         task = {**self.task, **plain(options)}
         for key in "require", "secrets":
             if isinstance(task.get(key), str):
                 task[key] = [task[key]]
-        if isinstance(task.get("requirements"), str):
-            task["requirements"] = os.path.abspath(task["requirements"])
         spec = self._replace(task=task, environment=_environment_fingerprint(task))
         folder, requirements = spec.paths()
         return spec._replace(files=folders.copy_of(folder, requirements).digest if folder else "")
@@ -47,21 +48,19 @@ class PoolSpec(NamedTuple):
         """Returns the folder that travels, and the file of requirements. Either may be empty."""
         requirements = self.task.get("requirements")
         if isinstance(requirements, str):
-            return self.folder or os.path.dirname(requirements), requirements
+            path = from_wire(requirements)
+            return self.folder or str(path.parent), str(path)
         return self.folder, ""
 
-    def job_keys(self, folders: Folders) -> Dict[str, Any]:
-        """Returns `task` and `folder` of the runners' job. Raises Refused if the files are gone."""
-        task = dict(self.task)
+    def bundle(self, folders: Folders) -> Optional[bytes]:
+        """Returns the tar file that the runners get. Raises Refused if its files are gone."""
         folder, requirements = self.paths()
         if not folder:
-            return {"task": task}
+            return None
         copy = folders.copy_of(folder, requirements)
         if copy.digest != self.files:
             raise Refused(f"the files of {folder} have changed; try: submit the call again")
-        if requirements:
-            task["requirements"] = str(copy.path / os.path.relpath(requirements, folder))
-        return {"task": task, "folder": str(copy.path)}
+        return copy.tar
 
 
 def _environment_fingerprint(task: Mapping[str, Any]) -> str:

@@ -5,6 +5,7 @@
 | `work_queue` | the `WorkQueue`; each change is a compare-and-set |
 | `calls/N` | a batch of calls, from number N on |
 | `outcomes/N` | the outcomes of consecutive calls, from number N on |
+| `output/TASK` | what the calls of a runner have printed, until the caller has shown it |
 
 A batch is stored before the work queue has it. An outcome is stored before the work queue says that
 its call is over, and only by the attempt that has the claim.
@@ -20,12 +21,21 @@ from .._common.backoff import backoff_s
 from .._common.limits import CLAIM_MIN_S
 from ..errors import Refused
 from ..kv import Keys, Value
-from ._messages import Call, Outcome, pack, unpack_calls, unpack_outcomes
+from ._messages import (
+    Call,
+    Outcome,
+    Printed,
+    newest_output,
+    pack,
+    unpack_calls,
+    unpack_outcomes,
+    unpack_output,
+)
 from ._work_queue import Claim, WorkQueue
 
 T = TypeVar("T")
 
-_WORK_QUEUE = "work_queue"
+WORK_QUEUE = "work_queue"
 _CONFLICT_PAUSE_S = 0.001
 _jitter = random.Random()
 
@@ -50,11 +60,11 @@ class Store:
         return Store(self._keys)
 
     def create(self) -> None:
-        self._newest = self._keys.compare_and_set(_WORK_QUEUE, WorkQueue().encode(), 0)[1]
+        self._newest = self._keys.compare_and_set(WORK_QUEUE, WorkQueue().encode(), 0)[1]
 
     def work_queue(self) -> WorkQueue:
         """Reads the work queue. Raises Deleted."""
-        self._newest = self._keys.get(_WORK_QUEUE)
+        self._newest = self._keys.get(WORK_QUEUE)
         return self.last_work_queue()
 
     def last_work_queue(self) -> WorkQueue:
@@ -77,7 +87,7 @@ class Store:
             data = work_queue.encode()
             if self._newest and data == self._newest.data:
                 return result
-            is_set, self._newest = self._keys.compare_and_set(_WORK_QUEUE, data, self.revision)
+            is_set, self._newest = self._keys.compare_and_set(WORK_QUEUE, data, self.revision)
             if is_set:
                 return result
             conflicts += 1
@@ -88,7 +98,7 @@ class Store:
     def wait_for_change(self, revision: int) -> int:
         """Waits for a newer work queue, but at most a second. Returns the revision that it has
         seen."""
-        value = self._keys.watch(_WORK_QUEUE, 1, after=revision)
+        value = self._keys.watch(WORK_QUEUE, 1, after=revision)
         return revision if value is None else value.revision
 
     def put_calls(self, start: int, calls: Sequence[Call]) -> None:
@@ -110,13 +120,30 @@ class Store:
         value = self._keys.get(f"outcomes/{start}")
         return [] if value is None else unpack_outcomes(value.data)
 
-    def first_open(self, claim: Claim) -> int:
-        """Returns the first call of a claim without an outcome. The claim's attempt must have
-        ended."""
-        number = claim.span.start
-        while number < claim.span.end and (outcomes := self.outcomes(number)):
-            number += len(outcomes)
-        return number
+    def outcomes_of(self, claim: Claim) -> List[Outcome]:
+        """Returns the stored outcomes of a claim's first calls. Its attempt must have ended."""
+        start, end, _ = claim.span
+        found: List[Outcome] = []
+        while start + len(found) < end and (outcomes := self.outcomes(start + len(found))):
+            found += outcomes
+        return found
+
+    def add_output(self, task: str, printed: List[Printed]) -> None:
+        """Appends to the output of a runner that the caller hasn't taken yet."""
+        unread: Optional[Value] = None
+        is_set = False
+        while not is_set:
+            joined = newest_output([*(unpack_output(unread.data) if unread else ()), *printed])
+            revision = unread.revision if unread else 0
+            is_set, unread = self._keys.compare_and_set(f"output/{task}", pack(joined), revision)
+
+    def take_output(self) -> Iterator[Printed]:
+        """Deletes and yields the output of all runners."""
+        for key, listed in sorted(self._keys.items("output/"), key=lambda it: it[1].revision):
+            value: Optional[Value] = listed
+            while value is not None and not self._keys.delete(key, value.revision):
+                value = self._keys.get(key)
+            yield from unpack_output(value.data) if value else ()
 
     def all_calls(self) -> Iterator[Tuple[int, List[Call]]]:
         """Yields each batch with the number of its first call, in any order."""

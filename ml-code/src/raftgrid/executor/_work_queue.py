@@ -1,6 +1,7 @@
 """Says which calls of a pool wait, and which runner has which. It knows no cluster and no clock.
 
 Calls have numbers from 0. A call below `submitted` that neither waits nor is claimed is over.
+A replica reads some fields, too, for lists of jobs (`crates/server/api/src/executors.rs`).
 """
 
 from __future__ import annotations
@@ -8,6 +9,11 @@ from __future__ import annotations
 import json
 from dataclasses import dataclass, field
 from typing import Dict, Iterable, Iterator, List, NamedTuple, Optional, Tuple
+
+from .._generated.wire_limits import EXECUTOR_EXCEPTIONS_MAX
+from ._messages import STOPPED_CALL
+
+_FAILURE_CHARACTERS_MAX = 120
 
 
 class Span(NamedTuple):
@@ -34,11 +40,19 @@ class WorkQueue:
     claims: Dict[str, Claim] = field(default_factory=dict)
     """By the id of the runner's task."""
     jobs: List[str] = field(default_factory=list)
-    """The jobs of the runners."""
+    """The jobs of the runners. The newest one stays after its end."""
     is_closed: bool = False
     """No further calls are expected, so idle runners end at once."""
     first_unstarted: int = 0
     """Waiting calls below this number may have started in a process that has died."""
+    stopped: List[int] = field(default_factory=list)
+    """Claimed calls that the caller wants to end."""
+    outputs: int = 0
+    """Rises when a runner ends a claim during which it has stored output."""
+    finished: int = 0
+    failed: int = 0
+    exceptions: List[Tuple[str, int]] = field(default_factory=list)
+    """For the first types of exceptions: the first one as a text, and the number of calls."""
 
     @classmethod
     def decode(cls, data: bytes) -> WorkQueue:
@@ -74,6 +88,32 @@ class WorkQueue:
         if cut > first_open:
             self.claims[task] = Claim(Span(first_open, cut, batch), epoch)
         self._put_back(Span(cut, end, batch))
+        self.stopped = [number for number in self.stopped if self._is_open(number)]
+
+    def count(self, failures: Iterable[str]) -> None:
+        """Counts calls that are over. Each has `TYPE: MESSAGE`, or "" if it has returned."""
+        for failure in failures:
+            if failure:
+                self.failed += 1
+                self._count_exception(failure)
+            else:
+                self.finished += 1
+
+    def _count_exception(self, failure: str) -> None:
+        for index, (text, count) in enumerate(self.exceptions):
+            if text.partition(":")[0] == failure.partition(":")[0]:
+                self.exceptions[index] = (text, count + 1)
+                return
+        if len(self.exceptions) < EXECUTOR_EXCEPTIONS_MAX:
+            text = " ".join(failure.split())[:_FAILURE_CHARACTERS_MAX]
+            self.exceptions.append((text.encode(errors="replace").decode(), 1))
+
+    def stop(self, number: int, batch_of: Dict[int, int]) -> None:
+        """Ends a call that waits, or else asks its runner to do that."""
+        if self.withdraw([number], batch_of):
+            self.count([STOPPED_CALL.failure()])
+        elif self._is_open(number) and number not in self.stopped:
+            self.stopped.append(number)
 
     def note_death(self, task: str) -> None:
         """Records that any call of this runner's claim may have started."""
@@ -107,6 +147,9 @@ class WorkQueue:
     def may_wait(self, number: int) -> bool:
         """Like `is_waiting`, but also true for a call that is newer than this work queue."""
         return number >= self.submitted or self.is_waiting(number)
+
+    def _is_open(self, number: int) -> bool:
+        return any(start <= number < end for start, end in self.open_ranges())
 
     def first_batch(self) -> Optional[int]:
         """Returns the batch of the first waiting call."""
