@@ -60,7 +60,7 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):
 
     def effective_n_jobs(self, n_jobs: Optional[int]) -> int:
         if n_jobs == 0:
-            raise ValueError("n_jobs is 0: use -1 for all slots of the cluster")
+            raise ValueError("n_jobs == 0 in Parallel has no meaning; try: -1, for all slots")
         if n_jobs is not None and n_jobs > 0:
             return n_jobs
         slots = self._given.max_workers if self._given else Client().connection.slots()
