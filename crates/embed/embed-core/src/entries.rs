@@ -44,6 +44,7 @@ pub fn apply_entries<M: StateMachine>(rows: &dyn StoredRows, entries: &[Committe
     let answers = entries.iter().map(|entry| apply_entry::<M>(&mut state, entry)).collect();
     let timers = state.timers;
     timers.write(&mut state.rows);
+    state.rows.record_gaps(state.index);
     Applied { changes: or_stop("apply a command", state.rows.finish()), answers, timers }
 }
 

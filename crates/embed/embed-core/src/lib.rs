@@ -19,6 +19,7 @@ mod clock;
 mod codec;
 mod entries;
 mod error;
+mod gaps;
 mod host;
 mod leader;
 pub mod limits;

@@ -17,3 +17,9 @@ pub const RETRY_BACKOFF: Backoff = Backoff { first_ms: 10, max_ms: 250 };
 pub const TIMERS_FIRED_MAX: usize = 1_000;
 /// While a timer is set, the leader records cluster time at least this often, in milliseconds.
 pub const TICK_MS_MAX: u64 = 10_000;
+/// Large ranges of deleted keys that scans skip. So many queues stay cheap.
+pub const GAPS_KEPT_MAX: usize = 16;
+/// Such a range is large from this number of deleted keys on.
+pub const LARGE_GAP_DELETIONS: u64 = 32;
+/// Longest key at the end of such a range, in bytes.
+pub const GAP_KEY_BYTES_MAX: usize = 512;

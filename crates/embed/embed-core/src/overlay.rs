@@ -6,17 +6,22 @@ use std::collections::BTreeMap;
 
 use raftgrid_base::rows::{Change, Direction, RowsError, StoredRows};
 
+use crate::gaps::Gaps;
+use crate::tables::{GAPS, VALUES};
+
 /// Its reads see its changes. A failed read finds nothing, and `finish` returns the error.
 pub(crate) struct Overlay<'a> {
     stored: &'a dyn StoredRows,
     /// By table and key. `None`: the row is deleted.
     changes: BTreeMap<(u8, Vec<u8>), Option<Vec<u8>>>,
+    /// Those of the stored rows.
+    gaps: OnceCell<Gaps>,
     error: OnceCell<RowsError>,
 }
 
 impl<'a> Overlay<'a> {
     pub(crate) fn new(stored: &'a dyn StoredRows) -> Self {
-        Self { stored, changes: BTreeMap::new(), error: OnceCell::new() }
+        Self { stored, changes: BTreeMap::new(), gaps: OnceCell::new(), error: OnceCell::new() }
     }
 
     pub(crate) fn get(&self, table: u8, key: &[u8]) -> Option<Cow<'_, [u8]>> {
@@ -41,16 +46,49 @@ impl<'a> Overlay<'a> {
         let put = changed.filter_map(|((_, key), value)| Some((key.clone(), value.clone()?)));
         let mut rows: Vec<_> = put.take(limit).collect();
         let enough = rows.len().saturating_add(limit);
-        let visited = self.stored.visit(table, (from, to), Direction::Up, &mut |key, value| {
-            if !self.changes.contains_key(&(table, key.to_vec())) {
-                rows.push((key.to_vec(), value.to_vec()));
+        let parts = if table == VALUES { self.gaps().around(from, to) } else { vec![(from, to)] };
+        for part in parts {
+            if rows.len() >= enough {
+                break;
             }
-            rows.len() < enough
-        });
-        visited.unwrap_or_else(|error| self.fail(error));
+            let visited = self.stored.visit(table, part, Direction::Up, &mut |key, value| {
+                if !self.changes.contains_key(&(table, key.to_vec())) {
+                    rows.push((key.to_vec(), value.to_vec()));
+                }
+                rows.len() < enough
+            });
+            visited.unwrap_or_else(|error| self.fail(error));
+        }
         rows.sort();
         rows.truncate(limit);
         rows
+    }
+
+    fn gaps(&self) -> &Gaps {
+        self.gaps.get_or_init(|| {
+            let gaps = self.get(GAPS, &[]).map(|row| Gaps::decode(&row)).transpose();
+            gaps.map_err(|error| self.fail(error)).ok().flatten().unwrap_or_default()
+        })
+    }
+
+    /// Brings the gaps up to date. Call it after the last change of a value.
+    pub(crate) fn record_gaps(&mut self, index: u64) {
+        let changed = self.changes.range((VALUES, Vec::new())..(VALUES + 1, Vec::new()));
+        let first_key = |from: &str, to: &str| {
+            let (key, _) = self.range(VALUES, from.as_bytes(), to.as_bytes(), 1).pop()?;
+            Some(String::from_utf8_lossy(&key).into_owned())
+        };
+        let mut gaps = self.gaps().clone();
+        for ((_, key), _) in changed.clone().filter(|(_, value)| value.is_some()) {
+            gaps.note_put(&String::from_utf8_lossy(key));
+        }
+        for ((_, key), _) in changed.filter(|(_, value)| value.is_none()) {
+            gaps.note_deletion(&String::from_utf8_lossy(key), index, first_key);
+        }
+        if gaps != *self.gaps() {
+            gaps.trim();
+            self.set(GAPS, &[], Some(gaps.encode()));
+        }
     }
 
     /// `None` deletes the row.
@@ -80,59 +118,4 @@ impl<'a> Overlay<'a> {
 }
 
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-    use raftgrid_base::rows::Visit;
-
-    use super::*;
-
-    struct Stored(BTreeMap<Vec<u8>, Vec<u8>>);
-
-    impl StoredRows for Stored {
-        fn row(&self, _table: u8, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, RowsError> {
-            Ok(self.0.get(key).map(Cow::from))
-        }
-
-        fn visit(
-            &self,
-            _: u8,
-            range: (&[u8], &[u8]),
-            _: Direction,
-            visit: Visit<'_>,
-        ) -> Result<(), RowsError> {
-            self.0.range(range.0.to_vec()..range.1.to_vec()).all(|(key, value)| visit(key, value));
-            Ok(())
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn it_reads_like_a_map_with_the_same_changes(
-            stored in prop::collection::btree_set(0..12_u8, 0..12),
-            changes in prop::collection::vec((0..12_u8, any::<bool>()), 0..12),
-            (from, to, limit) in (0..13_u8, 0..13_u8, 0..8_usize),
-        ) {
-            let stored = Stored(stored.into_iter().map(|key| (vec![key], vec![0])).collect());
-            let mut overlay = Overlay::new(&stored);
-            let mut map = stored.0.clone();
-            for (key, exists) in changes {
-                overlay.set(1, &[key], exists.then(|| vec![1]));
-                if exists {
-                    map.insert(vec![key], vec![1])
-                } else {
-                    map.remove(&vec![key])
-                };
-            }
-            prop_assert_eq!(
-                overlay.get(1, &[from]).map(Cow::into_owned),
-                map.get(&vec![from]).cloned()
-            );
-            let expected: Vec<_> = map
-                .into_iter()
-                .filter(|(key, _)| (from..to).contains(&key[0]))
-                .take(limit)
-                .collect();
-            prop_assert_eq!(overlay.range(1, &[from], &[to], limit), expected);
-        }
-    }
-}
+mod tests;

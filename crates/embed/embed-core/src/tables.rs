@@ -17,3 +17,5 @@ pub(crate) const TIME: u8 = 6;
 pub(crate) const TIMERS: u8 = 7;
 /// Name of a timer → its deadline.
 pub(crate) const TIMER_DEADLINES: u8 = 8;
+/// One row: ranges of `VALUES` that are empty, as CBOR.
+pub(crate) const GAPS: u8 = 9;

@@ -247,28 +247,28 @@ fn open_store(
     is_wanted: &dyn Fn() -> bool,
 ) -> Result<Booted<RocksDisk>, StartError> {
     create_dir(&config.dir)?;
-    let disk = RocksDisk::new().with_queues();
     let mut refusal = None;
-    let booted = Store::open_with(disk, &config.dir, config.boot_mode(), |store_uuid| {
-        let check = BootstrapCheck {
-            env: network.env.clone(),
-            tls: network.tls.clone(),
-            same_user: network.same_user.clone(),
-            identity: identity(
-                config,
-                store_uuid.map_or_else(Vec::new, |id| id.as_bytes().to_vec()),
-            ),
-            listen: config.listen_address().to_owned(),
-            members: config.founders.clone().into_iter().collect(),
-            hints: None,
-            wait: match config.founders.len() {
-                1 => config.election_timeout * LISTEN_ELECTION_TIMEOUTS,
-                _ => Duration::MAX,
-            },
-            logger: config.logger.clone(),
-        };
-        check.run_while(is_wanted).map_err(|error| refusal.insert(error).to_string().into())
-    });
+    let booted =
+        Store::open_with(RocksDisk::new(), &config.dir, config.boot_mode(), |store_uuid| {
+            let check = BootstrapCheck {
+                env: network.env.clone(),
+                tls: network.tls.clone(),
+                same_user: network.same_user.clone(),
+                identity: identity(
+                    config,
+                    store_uuid.map_or_else(Vec::new, |id| id.as_bytes().to_vec()),
+                ),
+                listen: config.listen_address().to_owned(),
+                members: config.founders.clone().into_iter().collect(),
+                hints: None,
+                wait: match config.founders.len() {
+                    1 => config.election_timeout * LISTEN_ELECTION_TIMEOUTS,
+                    _ => Duration::MAX,
+                },
+                logger: config.logger.clone(),
+            };
+            check.run_while(is_wanted).map_err(|error| refusal.insert(error).to_string().into())
+        });
     // The texts of these errors tell operators of controld what to do.
     booted.map_err(|error| match (refusal, error) {
         (Some(BootstrapError::Listen(error)), _) => error.into(),

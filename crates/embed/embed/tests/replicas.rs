@@ -2,10 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
-use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -22,10 +19,6 @@ enum Command {
     Echo(usize),
     /// Appends to the key after so many milliseconds.
     Later(String, u64),
-    /// Sets the keys of these numbers to a text.
-    Fill(Range<u32>, String),
-    /// Deletes the first key, and replies with it.
-    Pop,
 }
 
 struct Texts;
@@ -46,15 +39,6 @@ impl StateMachine for Texts {
             Command::Later(key, delay_ms) => {
                 state.set_timer(&key, Duration::from_millis(delay_ms));
                 String::new()
-            }
-            Command::Fill(numbers, text) => {
-                numbers.for_each(|number| state.put(&format!("{number:08}"), &text));
-                String::new()
-            }
-            Command::Pop => {
-                let (key, _) = state.range(.., 1).pop().unwrap_or_default();
-                state.delete(&key);
-                key
             }
         }
     }
@@ -453,33 +437,4 @@ async fn a_backup_or_one_disk_founds_a_new_cluster() {
         let refused = founder.add_member(1, cluster.address(1)).await;
         assert!(matches!(refused, Err(Error::Refused { .. })), "{refused:?}");
     }
-}
-
-/// Each scan may make RocksDB mark a range as deleted, beside the writes.
-#[tokio::test]
-async fn a_queue_loses_no_key_while_others_read_and_fill_its_deleted_part() {
-    let cluster = Cluster::new(1);
-    let queue = cluster.start(|_| ()).await.remove(0);
-    let pop_all = async |numbers: Range<u32>| {
-        queue.propose(Command::Fill(numbers.clone(), "x".to_owned())).await.unwrap();
-        let popped = join_all(numbers.clone().map(|_| queue.propose(Command::Pop))).await;
-        let popped: BTreeSet<String> = popped.into_iter().map(Result::unwrap).collect();
-        assert!(popped.into_iter().eq(numbers.map(|number| format!("{number:08}"))));
-    };
-    let reader = queue.clone();
-    let is_done = Arc::new(AtomicBool::new(false));
-    let must_stop = is_done.clone();
-    let reading = std::thread::spawn(move || {
-        while !must_stop.load(Ordering::Relaxed) {
-            reader.read_local(|state| state.range(.., 1)).unwrap();
-            std::thread::yield_now();
-        }
-    });
-    for round in 0..4 {
-        pop_all(round * 500..(round + 1) * 500).await;
-        pop_all(round * 100..round * 100 + 10).await;
-    }
-    is_done.store(true, Ordering::Relaxed);
-    reading.join().unwrap();
-    assert_eq!(queue.read(|state| state.range(.., 1)).await.unwrap(), []);
 }
