@@ -26,10 +26,11 @@ clean_if_edited() {
   done
 }
 
+native=crates/network/grpc/native
 mkdir -p "$build/cxx"
-cmp -s scripts/cxx/c++ "$build/cxx/c++" || cp scripts/cxx/c++ "$build/cxx/c++"
-clean_if_edited grpcio-sys scripts/cxx/*.cmake scripts/cxx/*.h scripts/cxx/*.cc
-clean_if_edited librocksdb-sys scripts/cxx/c++
+cmp -s $native/c++ "$build/cxx/c++" || cp $native/c++ "$build/cxx/c++"
+clean_if_edited grpcio-sys $native/*.cmake $native/flood_guard.* $native/patches/*
+clean_if_edited librocksdb-sys $native/c++
 
 # Cargo compares only the times of files. So it would take the crates of another clone for ours.
 if has_changed last-clone "$PWD"; then

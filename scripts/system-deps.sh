@@ -8,6 +8,7 @@ need() { missing="$missing $1"; }
 
 command -v cmake >/dev/null 2>&1 || need cmake
 command -v g++ >/dev/null 2>&1 || need g++
+command -v patch >/dev/null 2>&1 || need patch
 command -v clang >/dev/null 2>&1 || need clang
 # bindgen loads libclang at build time.
 find /usr/lib "${LIBCLANG_PATH:-/usr/lib}" \
@@ -30,6 +31,7 @@ for purpose; do
     command -v ip >/dev/null 2>&1 || need iproute2
     command -v chromium >/dev/null 2>&1 || need chromium
     ;;
+  --embedding) need_packages iproute2 libssl-dev pkg-config ;;
   --package) need_packages build-essential debhelper mmdebstrap python3-venv uidmap umoci ;;
   --package-test) need_packages iproute2 lintian mmdebstrap python3-venv umoci ;;
   --platforms)

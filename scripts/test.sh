@@ -82,7 +82,7 @@ others() {
   step 'The dashboard' wait "$dashboard"
   cat "$reports/dashboard.log"
   step 'Scripts' python_tests scripts "$python" scripts --quiet
-  step 'The compiler wrapper' sh scripts/cxx/test.sh
+  step 'The compiler wrapper' sh crates/network/grpc/native/test.sh
   step 'Examples in doc comments' cargo test --workspace --quiet --doc
   step 'Each benchmark once' cargo test --workspace --quiet --bench '*' -- --test
 }

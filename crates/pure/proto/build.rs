@@ -32,7 +32,8 @@ const TORCHFT: &[&str] = &["torchft_lighthouse"];
 fn main() {
     // Read at run time: several checkouts can share a target directory, and so this program.
     let here = std::env::var("CARGO_MANIFEST_DIR").expect("cargo sets CARGO_MANIFEST_DIR");
-    let root = Path::new(&here).join("../../../proto");
+    // A link, which `cargo package` and `cargo vendor` replace with the files.
+    let root = Path::new(&here).join("proto");
     let root = root.to_str().expect("the path of the checkout must be UTF-8");
     let mut files: Vec<String> =
         FILES.iter().map(|file| format!("{root}/raftgrid/v1/{file}.proto")).collect();
@@ -40,7 +41,7 @@ fn main() {
         COMPAT.iter().chain(ETCD).chain(TORCHFT).map(|file| format!("{root}/compat/{file}.proto")),
     );
     // Relative, for the same reason.
-    println!("cargo:rerun-if-changed=../../../proto");
+    println!("cargo:rerun-if-changed=proto");
     protobuf_build::Builder::new().includes(&[root]).files(&files).generate();
     let out = std::env::var("OUT_DIR").expect("cargo sets OUT_DIR");
     std::fs::write(Path::new(&out).join("protos/mod.rs"), modules()).expect("OUT_DIR is writable");

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use raftgrid_embed_core::{Service, Settings, StateMachine};
-use raftgrid_grpc::grpcio::{Environment, Server};
+use raftgrid_grpc::grpcio::{self, Environment, Server};
 use raftgrid_grpc::local_user::SameUser;
 use raftgrid_grpc::port::listen_mutual;
 use raftgrid_grpc::tls::{Tls, TlsFiles};
@@ -82,6 +82,18 @@ impl Drop for Timekeeper {
 /// Lets any thread or task own a server.
 struct Port(Mutex<Option<Server>>);
 
+impl Port {
+    fn open(
+        config: &Config,
+        env: &Arc<Environment>,
+        tls: Option<&Arc<Tls>>,
+        services: Vec<grpcio::Service>,
+    ) -> Result<Self, StartError> {
+        let (server, _) = listen_mutual(env, config.listen_address(), services, tls, Vec::new())?;
+        Ok(Self(Mutex::new(Some(server))))
+    }
+}
+
 impl Drop for Port {
     fn drop(&mut self) {
         // Dropping a server runs an executor of `futures`, which panics inside another one.
@@ -151,17 +163,12 @@ pub(crate) fn start<M: StateMachine>(
         started: Instant::now(),
     };
     let checkpointer = booted.tables.checkpointer();
+    let driver = driver_config(config);
+    let start_driver = |applier, observer| {
+        Runner::start(driver, booted.log, applier, transport, observer, logger.clone())
+    };
     let (service, runner) =
-        Service::start(settings(config), booted.tables, Arc::new(host), |applier, observer| {
-            Runner::start(
-                driver_config(config),
-                booted.log,
-                applier,
-                transport,
-                observer,
-                logger.clone(),
-            )
-        })?;
+        Service::start(settings(config), booted.tables, Arc::new(host), start_driver)?;
     let service = Arc::new(service);
     let superseded = Arc::new(AtomicBool::new(false));
     slot.fill(Arc::new(service.raft().clone()));
@@ -176,15 +183,8 @@ pub(crate) fn start<M: StateMachine>(
         .with_same_user(network.same_user)
         .build();
     let services = vec![raft_service, forwarded_calls(gate, Arc::downgrade(&service))];
-    let (server, _) = listen_mutual(
-        &network.env,
-        config.listen_address(),
-        services,
-        network.tls.as_ref(),
-        Vec::new(),
-    )?;
     Ok(Running {
-        _port: Port(Mutex::new(Some(server))),
+        _port: Port::open(config, &network.env, network.tls.as_ref(), services)?,
         _timekeeper: Timekeeper::start(service.clone())?,
         _handover: Handover(service.raft().clone()),
         _runner: runner,

@@ -7,6 +7,7 @@ pub mod channel;
 pub mod core_log;
 pub mod local_user;
 pub mod method;
+mod patches;
 pub mod port;
 mod proxy;
 pub mod request;

@@ -8,7 +8,8 @@ use grpcio::{
     ChannelBuilder, Environment, ResourceQuota, Server, ServerBuilder, ServerCredentials,
 };
 
-use crate::channel::{option_name, options};
+use crate::channel::{is_loopback, option_name, options};
+use crate::patches;
 use crate::tls::{Callers, Tls};
 
 /// Time for a new connection to finish its handshakes: TLS, and the settings of HTTP/2.
@@ -20,13 +21,11 @@ pub const STREAMS_PER_CONNECTION_MAX: i32 = 10_000;
 
 /// A port couldn't be opened.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "failed to listen on {address}: {cause}; choose another address, or stop the program that \
-     uses this one"
-)]
+#[error("failed to listen on {address}: {cause}")]
 pub struct ListenError {
     /// host:port.
     pub address: String,
+    /// Why, and what to try.
     pub cause: String,
 }
 
@@ -62,7 +61,7 @@ pub fn listen_mutual(
 }
 
 /// Starts a server on `address` (host:port; port 0 selects a free one). Returns the server and its
-/// port.
+/// port. Beyond loopback, it fails unless gRPC was built with the patches of `native/`.
 pub fn open(
     env: &Arc<Environment>,
     options: ChannelBuilder,
@@ -71,7 +70,15 @@ pub fn open(
     Limits { streams_max, buffer_bytes_max, open_paths, ping_after }: Limits,
     tls: Option<ServerCredentials>,
 ) -> Result<(Server, u16), ListenError> {
-    let failed = |cause: String| ListenError { address: address.to_owned(), cause };
+    let refused = |cause: String| ListenError { address: address.to_owned(), cause };
+    let failed = |cause: String| {
+        refused(format!("{cause}; choose another address, or stop the program that uses this one"))
+    };
+    if !is_loopback(address)
+        && let Some(fault) = patches::fault()
+    {
+        return Err(refused(fault));
+    }
     // Try to bind first, because gRPC would only log the error, over several lines.
     std::net::TcpListener::bind(address).map_err(|error| failed(error.to_string()))?;
     let open_paths = CString::new(open_paths.join(" ")).expect("paths have no zero byte");
@@ -79,7 +86,7 @@ pub fn open(
     let options = options
         .max_concurrent_stream(streams_max)
         // A connection is slow until a handler of another method reads from it
-        // (scripts/cxx/flood_guard.h).
+        // (native/flood_guard.h).
         .raw_cfg_string(option_name("raftgrid.open_paths"), open_paths)
         // The client decides what it accepts. Those of etcd accept any size.
         .max_send_message_len(-1)

@@ -1,4 +1,4 @@
-//! The limit for messages must remain, although scripts/cxx/compression.cmake omits a filter.
+//! The limit for messages must remain, although a patch of gRPC omits a filter.
 
 use grpcio::{CallOption, ChannelBuilder, Client, Error, RpcContext, RpcStatusCode, UnarySink};
 use protobuf::Message;

@@ -22,13 +22,7 @@ function(_grpc_without_unused_parts)
   endforeach()
   set_property(TARGET grpc PROPERTY SOURCES ${sources})
   target_compile_definitions(grpc PRIVATE GRPC_NO_XDS GRPC_NO_RLS)
-  _edit_source(grpc src/core/plugin_registry/grpc_plugin_registry.cc
-    "FaultInjectionFilterRegister(builder);" ""
-    "RegisterFakeResolver(builder);" ""
-    "RegisterGrpcLbPolicy(builder);" ""
-    "RegisterPriorityLbPolicy(builder);" ""
-    "RegisterWeightedRoundRobinLbPolicy(builder);" ""
-    "RegisterWeightedTargetLbPolicy(builder);" "")
+  _apply_patch(grpc unused-plugins)
 
   # Only xDS uses RE2, but grpcio-sys needs a library of that name.
   set_property(TARGET re2 PROPERTY SOURCES "${_empty_source}")

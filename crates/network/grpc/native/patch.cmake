@@ -1,0 +1,36 @@
+set(_patch_folder "${CMAKE_CURRENT_LIST_DIR}/patches")
+find_program(_patch_program patch REQUIRED)
+
+# Applies patches/NAME.patch to copies of its files, and compiles these in place of the originals.
+# Cargo's copy of the sources stays as it is. No two patches may change the same file.
+function(_apply_patch target name)
+  set(edited "${CMAKE_BINARY_DIR}/edited")
+  file(STRINGS "${_patch_folder}/${name}.patch" files REGEX "^\\+\\+\\+ b/")
+  list(TRANSFORM files REPLACE "^\\+\\+\\+ b/" "")
+  foreach(file IN LISTS files)
+    file(READ "${CMAKE_SOURCE_DIR}/${file}" original)
+    file(WRITE "${edited}/${file}" "${original}")
+    if(file MATCHES "\\.h$")
+      target_include_directories(${target} BEFORE PRIVATE "${edited}")
+    else()
+      _replace_source(${target} "${CMAKE_SOURCE_DIR}/${file}" "${edited}/${file}")
+    endif()
+  endforeach()
+  execute_process(
+    COMMAND "${_patch_program}" --batch --fuzz=0 -p1 -i "${_patch_folder}/${name}.patch"
+    WORKING_DIRECTORY "${edited}" RESULT_VARIABLE failed)
+  if(failed)
+    message(FATAL_ERROR "${name}.patch doesn't apply to these sources: update or delete it")
+  endif()
+endfunction()
+
+function(_replace_source target original copy)
+  get_target_property(folder ${target} SOURCE_DIR)
+  get_target_property(sources ${target} SOURCES)
+  file(RELATIVE_PATH relative "${folder}" "${original}")
+  list(TRANSFORM sources REPLACE "^(.*/)?${relative}$" "${copy}")
+  if(NOT copy IN_LIST sources)
+    message(FATAL_ERROR "${target} no longer has ${relative}: update or delete its patch")
+  endif()
+  set_property(TARGET ${target} PROPERTY SOURCES ${sources})
+endfunction()
