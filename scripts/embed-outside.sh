@@ -1,8 +1,9 @@
 #!/bin/sh
 # Builds and tests the bank as an embedder would: outside the checkout, from a git dependency, after
 # `cargo vendor`, with CMake 4, and beside OpenSSL. It uses the last commit.
-# usage: embed-outside.sh
+# usage: embed-outside.sh GRIDCTL
 set -eu
+gridctl=$1
 checkout=$(cd "$(dirname "$0")/.." && pwd)
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
@@ -47,4 +48,7 @@ sed -n 's/^   \(\[env\]\|[A-Z_]* = \)/\1/p' .cargo/raftgrid/README.md |
 began=$(date +%s)
 cargo test --offline --no-run
 echo "the build outside the checkout took $((($(date +%s) - began) / 60)) minutes"
+# The replicas of the tests then use mutual TLS.
+"$gridctl" cluster certs --nodes 1,2,3,4 --cluster-name bank --dir "$folder/certs"
+export BANK_CERTS="$folder/certs"
 unshare --map-root-user --net sh -c 'ip link set lo up && cargo test --offline'
