@@ -14,8 +14,10 @@ python3 -m venv "$folder/tools"
 export PATH="$folder/tools/bin:$PATH"
 cmake --version | head -n 1
 
-mkdir -p "$folder/bank/.cargo"
-cd "$folder/bank"
+# A test of the bank reads its tutorial.
+mkdir -p "$folder/docs/tutorial" "$folder/examples/bank/.cargo"
+cp "$checkout/docs/tutorial/replicate-your-own-service.md" "$folder/docs/tutorial"
+cd "$folder/examples/bank"
 cp -r "$checkout/examples/bank/src" "$checkout/examples/bank/tests" .
 cp "$checkout/Cargo.lock" "$checkout/rust-toolchain.toml" .
 repository="git = \"file://$checkout\", rev = \"$(git -C "$checkout" rev-parse HEAD)\""
