@@ -107,7 +107,9 @@ fn timers_fire_once_and_neither_early_nor_after_a_later_command() {
     let simulation = simulation.invariant(|state| {
         assert!(state.range(.., 8).iter().all(|(_, deadline)| *deadline > state.time()));
     });
-    common::seeds(20).for_each(|seed| drop(simulation.run(seed).unwrap()));
+    for seed in common::seeds(20) {
+        simulation.run(seed).unwrap();
+    }
     assert!(APPLIED.get() > 1_000, "{} timers have fired", APPLIED.get());
 }
 
