@@ -189,6 +189,7 @@ impl Trainer {
             self.exit = Some(Exit::default());
         }
         self.steps.pop_front();
+        self.note_next_step();
         self.has_job_ended = false;
         self.shard_state = ShardState::default();
     }

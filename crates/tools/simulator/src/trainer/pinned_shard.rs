@@ -13,15 +13,25 @@ impl Trainer {
 
     /// A loop can neither change its shard nor jump over a round.
     pub(super) fn check_runs_forward(&mut self, answer: &NextShardsResponse, checks: &mut Checks) {
-        let step = answer.steps.first().or(answer.step_after_end.as_ref());
-        let Some(step) = step.filter(|_| self.scenario.pins_shards) else { return };
-        let (round, shard) = self.last_step.unwrap_or((step.round, step.shard));
-        if step.shard != shard || step.round > round + 1 {
-            checks.add_violation(format!(
-                "a process of {} got round {} shard {} after round {round} shard {shard}",
-                self.lease.task_id, step.round, step.shard
-            ));
+        let first = answer.steps.first().or(answer.step_after_end.as_ref());
+        let Some(first) = first.filter(|_| self.scenario.pins_shards) else { return };
+        let (mut round, shard) = self.last_step.unwrap_or((first.round, first.shard));
+        self.last_step = Some((first.round.max(round), shard));
+        for step in std::iter::once(first).chain(answer.steps.iter().skip(1)) {
+            if step.shard != shard || step.round > round + 1 {
+                checks.add_violation(format!(
+                    "a process of {} got round {} shard {} after round {round} shard {shard}",
+                    self.lease.task_id, step.round, step.shard
+                ));
+            }
+            round = round.max(step.round);
         }
-        self.last_step = Some((step.round.max(round), shard));
+    }
+
+    /// Notes that the process begins a later step of the same answer.
+    pub(super) fn note_next_step(&mut self) {
+        if let (Some((round, _)), Some(step)) = (&mut self.last_step, self.steps.front()) {
+            *round = step.round.max(*round);
+        }
     }
 }
