@@ -1,20 +1,6 @@
 //! Stores the data of a replica: the raft log, the state tables, snapshots and the identity.
 //!
-//! ```
-//! use raftgrid_base::rows::{Change, StoredRows};
-//! use raftgrid_store::{BootMode, Store};
-//! use raftgrid_store_rocks::RocksDisk;
-//!
-//! let dir = tempfile::tempdir()?;
-//! let mode =
-//!     BootMode::Bootstrap { cluster_id: "blue".into(), node_id: 1, bootstrap_members: vec![1] };
-//! let mut store = Store::open(RocksDisk::new(), dir.path(), mode)?;
-//! // The apply thread writes the rows of an entry together with its index and term.
-//! let row = Change { table: 1_u8, key: b"color".to_vec(), value: Some(b"red".to_vec()) };
-//! store.tables.commit(&[row], store.tables.applied(), None)?;
-//! assert_eq!(store.tables.view().row(1, b"color")?.as_deref(), Some(&b"red"[..]));
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! ```
+//! The crate `raftgrid-store-rocks` has an example.
 //!
 //! A data directory belongs to one replica. [`Store::open`] opens it and returns its parts:
 //! [`RaftLog`] (the driver's `LogStore`), [`StateTables`] (rows, for the apply thread) and

@@ -15,6 +15,7 @@ use crate::source::metadata;
 const ARROWS: &[(&str, &[&str])] = &[
     ("base", &[]),
     ("layers", &[]),
+    ("store-tests", &[]),
     ("tcp-proxy", &[]),
     ("transport-proto", &[]),
     ("proto", &["transport-proto"]),
