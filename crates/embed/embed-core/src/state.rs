@@ -69,8 +69,8 @@ impl<'a, V: Serialize + DeserializeOwned> State<'a, V> {
     /// Returns the first `limit` keys of the range with their values, sorted by the bytes of the
     /// keys. Examples: `range("a".."b", 100)`, `range(.., usize::MAX)`.
     ///
-    /// Keys that were deleted in their order, as in a queue, don't make it slower. That holds for 16
-    /// queues at a time.
+    /// Keys that were deleted in their order, as in a queue, don't make it slower. That holds for
+    /// 16 queues at a time.
     pub fn range<'k>(&self, keys: impl RangeBounds<&'k str>, limit: usize) -> Vec<(String, V)> {
         let successor = |key: &str| [key.as_bytes(), &[0]].concat();
         let from = match keys.start_bound() {

@@ -21,9 +21,9 @@ const VERSION_SUFFIX: &str = "+raftgrid.1 ";
 const PROBE: Method<Empty, Empty> = method::at(MethodType::Unary, "/raftgrid.Patches/Probe");
 const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 
-const MISSING: &str = "this program's gRPC lacks raftgrid's security patches, so it listens only on \
-    loopback; copy the folder `native` of the crate raftgrid-grpc to .cargo/raftgrid, add the two \
-    variables of its README.md to .cargo/config.toml, and run `cargo clean`";
+const MISSING: &str = "this program's gRPC lacks raftgrid's security patches, so it listens only \
+    on loopback; copy the folder `native` of the crate raftgrid-grpc to .cargo/raftgrid, add the \
+    two variables of its README.md to .cargo/config.toml, and run `cargo clean`";
 
 /// Returns why this program must not face a network, if it must not.
 pub(crate) fn fault() -> Option<String> {

@@ -39,6 +39,7 @@ const ALLOWED: &[(&str, &str, &str)] = &[
     ("ArtifactService", WRITERS, "Put Delete Name"),
     ("JobService", READERS, "Get List Watch Curves Failures Audit Ledger Replay RecomputeRound"),
     ("JobService", SUBMITTERS, "Submit Cancel Resume Stop Scale Remove RetryElements"),
+    ("JobService", SUBMITTERS, "ReadFile"),
     ("ScheduleService", READERS, "Get List"),
     ("ScheduleService", SUBMITTERS, "Put Pause Delete Trigger"),
     ("QueueService", READERS, "List"),

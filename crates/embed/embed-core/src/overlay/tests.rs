@@ -1,5 +1,6 @@
 use std::cell::Cell;
 
+use proptest::collection::vec;
 use proptest::prelude::*;
 use raftgrid_base::rows::Visit;
 
@@ -51,7 +52,7 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #[test]
     fn it_reads_like_a_map_with_the_same_changes(
-        batches in prop::collection::vec(prop::collection::vec((key(), any::<bool>()), 0..30), 1..20),
+        batches in vec(vec((key(), any::<bool>()), 0..30), 1..20),
         (from, to, limit) in (key(), key(), 0..40_usize),
     ) {
         let mut stored = Stored::default();

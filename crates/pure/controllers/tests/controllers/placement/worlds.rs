@@ -1,5 +1,6 @@
 //! Random worlds, and the explanations for tasks that wait.
 
+use raftgrid_controllers::Explanation;
 use raftgrid_proto::v1::{
     Command_oneof_kind as Kind, Constraint, Eligibility, GangSpec, JobSpec, Node, PutQueue, Queue,
     SetEligibility, SetMaintenance, SubmitJob, SubmitTask, TaskSpec, TaskStatus,
@@ -269,7 +270,8 @@ fn explain_distinguishes_impossible_tasks_quotas_and_queue_positions() {
     let why = cluster.explain("c").expect("the task waits");
     assert_eq!((why.queue.as_str(), why.position), ("q", 2));
     assert!(why.summary.contains("running tasks: 1 of 1 in use"), "{}", why.summary);
-    assert!(cluster.explain("a").is_none(), "a running task does not wait");
+    let of_running = Explanation { is_node_wanted: true, ..Explanation::default() };
+    assert_eq!(cluster.explain("a"), Some(of_running), "it doesn't wait, but others wait for it");
     assert!(cluster.explain("missing").is_none());
 }
 
