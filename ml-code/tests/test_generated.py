@@ -50,7 +50,7 @@ def test_the_messages_are_up_to_date(tmp_path):
     names = sorted(path.name for path in made.iterdir())
     assert (
         names == sorted(path.name for path in committed.iterdir() if path.is_file())
-        and len(names) == 21
+        and len(names) == 22
     )
     for name in names:
         assert (made / name).read_text() == (committed / name).read_text(), (
