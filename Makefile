@@ -23,7 +23,7 @@ VENV := $(CURDIR)/.venv
 PYTHON := $(VENV)/bin/python
 # PyTorch, Flower and the browser's driver have an environment of their own.
 FRAMEWORKS_PYTHON := $(CURDIR)/.venv-integrations/bin/python
-WORKSPACES := . examples/bank bins/controld/tests/etcd-client
+WORKSPACES := . examples/bank bins/controld/tests/etcd-client benches/openraft
 
 # pip uses one core, so it runs beside the compiler.
 together = @$(MAKE) --no-print-directory --jobs $(1)
@@ -105,6 +105,9 @@ bench-clients: release ## Compare puts and gets with etcd; needs Go
 	sh benches/go/build.sh '$(GO_PEERS)'
 	'$(TARGET)/release/raftgrid-bench' clients \
 	  --etcd '$(GO_PEERS)/bin/etcd' --go '$(GO_PEERS)/bin/load' $(BENCH_FLAGS)
+
+bench-openraft: toolchain ## Compare an embedded service with one on openraft
+	CARGO_TARGET_DIR='$(TARGET)' python3 benches/openraft/compare.py
 
 bench-spot: toolchain ## Simulate the goodput on a trace of spot machines
 	cargo run $(LOCKED) --release -p raftgrid-simulator --example spot -- $(BENCH_FLAGS)
