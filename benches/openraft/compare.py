@@ -17,14 +17,14 @@ def rates(command: str) -> dict[int, float]:
 
 def main() -> None:
     turns = [(rates(OURS), rates(OPENRAFT)) for _ in range(TURNS)]
-    print("| callers | puts per second | openraft | ratio (least–most) |\n|---|---|---|---|")
+    print("| callers | puts per second | openraft | ratio (least to most) |\n|---|---|---|---|")
     for callers in turns[0][0]:
         ours = [turn[0][callers] for turn in turns]
         theirs = [turn[1][callers] for turn in turns]
         ratios = [our / their for our, their in zip(ours, theirs, strict=True)]
         print(
             f"| {callers:,} | {statistics.median(ours):,.0f} | {statistics.median(theirs):,.0f} "
-            f"| {statistics.median(ratios):.2f} ({min(ratios):.2f}–{max(ratios):.2f}) |"
+            f"| {statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f}) |"
         )
 
 
