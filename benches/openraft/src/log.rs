@@ -12,7 +12,7 @@ use rocksdb::{DB, ReadOptions, WriteBatch};
 
 use crate::Types;
 
-/// It sorts behind all entries, whose keys are their indexes.
+/// The key of an entry is its index, so this key sorts after all entries.
 const VOTE_KEY: [u8; 8] = u64::MAX.to_be_bytes();
 
 #[derive(Clone)]

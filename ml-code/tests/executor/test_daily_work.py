@@ -143,7 +143,7 @@ def test_runners_stay_until_another_job_needs_their_slots(small):
 
     with joblib.parallel_config(backend="raftgrid"):
         seen = runners()
-        time.sleep(6)
+        time.sleep(6)  # the pause is the input: idle runners must outlast it
         assert len(seen | runners() | runners()) <= 2
         whole_node = {"type": "command", "command": {"argv": ["true"]}, "task": {"slots": 2}}
         small.submit(whole_node, name="other").wait(120, progress=False)

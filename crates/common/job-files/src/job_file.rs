@@ -105,7 +105,7 @@ pub fn parse(text: &str, folder: &Path, settings: &[String]) -> Result<JobFile> 
     parse_with(&LocalFiles, text, folder, settings)
 }
 
-/// Like [`parse`], for a job whose folder is in `files`.
+/// Works like [`parse`], but reads the job's folder from `files` instead of the disk.
 pub fn parse_with(
     files: &dyn Files,
     text: &str,

@@ -129,7 +129,7 @@ const CASES: &[TestCase] = &[
         add_faults: |plan, rng| plan.focus_on(Focus::Races, rng),
     },
     TestCase {
-        holds: "a task whose stop is overdue does not run beside its next attempt",
+        holds: "two attempts of a task never overlap, even if the first is slow to stop",
         mutant: "overdue_stop_ends_at_once",
         nodes: 1,
         add_faults: |plan, rng| plan.focus_on(Focus::Races, rng),
