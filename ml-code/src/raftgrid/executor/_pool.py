@@ -9,7 +9,7 @@ import sys
 import threading
 import time
 from concurrent.futures import InvalidStateError
-from typing import Any, Dict, List, Optional
+from typing import Any, Dict, List, Optional, Tuple
 
 from .._common.limits import RUNNER_CHECK_S
 from ..errors import NotFound, RaftgridError, Unavailable
@@ -354,15 +354,20 @@ class Pool:
 
     def _collect_outcomes(self) -> None:
         for first in self._open.ended_in(self._work_queue):
-            # One key has the outcomes of consecutive calls. A withdrawn call has no key.
-            future = self._futures.get(first)
-            is_withdrawn = future is not None and future.is_withdrawn
-            outcomes = [] if is_withdrawn else self._store.outcomes(first)
-            missing = STOPPED_CALL if future is not None and future.must_stop else _WITHDRAWN
+            outcomes, missing = self._outcomes_from(first)
             for number, outcome in enumerate(outcomes or [missing], first):
                 self._deliver(number, outcome)
             if outcomes and not self._is_durable:
                 self._store.delete_outcomes(first)
+
+    def _outcomes_from(self, first: int) -> Tuple[List[Outcome], Outcome]:
+        """Returns the stored outcomes of consecutive calls, and the outcome of the first call if
+        it has none. A withdrawn call has none."""
+        future = self._futures.get(first)
+        is_withdrawn = future is not None and future.is_withdrawn
+        must_stop = future is not None and future.must_stop
+        outcomes = [] if is_withdrawn else self._store.outcomes(first)
+        return outcomes, STOPPED_CALL if must_stop else _WITHDRAWN
 
     def _mark_running(self) -> None:
         """Only the first call of a claim is certain to run. The runner may return the others."""
@@ -383,6 +388,7 @@ class Pool:
             self._complete(future, outcome)
             with self._changed:
                 del self._futures[number]
+        del future  # It would keep its result in memory during the calls below.
         if self._is_durable:
             return
         if isinstance(outcome.piece, str):
