@@ -176,3 +176,11 @@ def test_an_executor_is_one_row_with_its_calls(small):
     [row] = gridctl("job", "ls").splitlines()[1:]
     assert "0 waiting, 0 running, 6 finished, 4 failed (ZeroDivisionError: integer" in row
     assert "by zero (4 in all)" in gridctl("job", "describe", row.split()[0])
+
+
+def test_an_executor_has_no_more_sets_of_options_than_its_row_counts(small, monkeypatch):
+    monkeypatch.setattr("raftgrid.executor._executor.EXECUTOR_POOLS_MAX", 1)
+    with raftgrid.Executor() as executor:
+        assert executor.submit(abs, -1).result() == 1
+        with pytest.raises(raftgrid.Refused, match="sets of options"):
+            executor.options(env={"A": "b"}).submit(abs, -1)

@@ -148,6 +148,8 @@ pub const SNAPSHOT_CHUNKS_MAX: usize = 16_384;
 pub const SENT_JOB_FILE_BYTES_MAX: usize = 1 << 20;
 /// The label of a Python executor's runners. Its value is the executor's name.
 pub const EXECUTOR_LABEL: &str = "raftgrid.executor";
+/// Sets of options and versions of the folder that one executor can have.
+pub const EXECUTOR_POOLS_MAX: usize = 256;
 /// Types of exceptions that are counted for an executor.
 pub const EXECUTOR_EXCEPTIONS_MAX: usize = 8;
 /// Tasks of a dag. One command creates all of them.

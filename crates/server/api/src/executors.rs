@@ -6,14 +6,14 @@
 use std::collections::BTreeMap;
 
 use raftgrid_proto::groups::{group_of, key_prefix};
-use raftgrid_proto::limits::{EXECUTOR_EXCEPTIONS_MAX, EXECUTOR_LABEL};
+use raftgrid_proto::limits::{EXECUTOR_EXCEPTIONS_MAX, EXECUTOR_LABEL, EXECUTOR_POOLS_MAX};
 use raftgrid_proto::v1::{ExceptionCount, ExecutorCalls, Job};
 use raftgrid_state_machine::{Rows, views};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use crate::failure::Answer;
-use crate::limits::{EXECUTOR_JOBS_MAX, EXECUTOR_POOLS_MAX};
+use crate::limits::EXECUTOR_JOBS_MAX;
 
 /// The fields of a pool's work queue that people see.
 #[derive(Deserialize)]

@@ -204,7 +204,5 @@ const _: () = assert!((FORWARDED_POLL_WAIT_MS_MAX as u64) < FORWARD_TIMEOUT.as_s
 const _: () = assert!(LOG_APPEND_BYTES_MAX as u64 <= LOG_TAIL_BYTES);
 const _: () = assert!(LOG_FILE_BYTES_MAX < LOG_TOTAL_BYTES_MAX);
 
-/// Lists count the calls of at most this many pools of a Python executor.
-pub const EXECUTOR_POOLS_MAX: usize = 64;
 /// Lists look at this many jobs of a Python executor at most, and show one of them.
 pub const EXECUTOR_JOBS_MAX: usize = 256;

@@ -187,6 +187,9 @@ SENT_JOB_FILE_BYTES_MAX = 1 << 20
 EXECUTOR_LABEL = "raftgrid.executor"
 """The label of a Python executor's runners. Its value is the executor's name."""
 
+EXECUTOR_POOLS_MAX = 256
+"""Sets of options and versions of the folder that one executor can have."""
+
 EXECUTOR_EXCEPTIONS_MAX = 8
 """Types of exceptions that are counted for an executor."""
 

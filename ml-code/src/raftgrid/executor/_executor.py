@@ -18,9 +18,10 @@ from typing import TYPE_CHECKING, Any, Callable, Dict, NamedTuple, Optional, Tup
 
 from .._client.control_plane import check_process
 from .._common.limits import EXECUTOR_NAME_MAX, RUNNERS_MAX
+from .._generated.wire_limits import EXECUTOR_POOLS_MAX
 from ..client import _cluster_users
 from ..client._client import Client, StrPath
-from ..errors import NotPicklable, RaftgridError, Unavailable
+from ..errors import NotPicklable, RaftgridError, Refused, Unavailable
 from . import _ended
 from ._arguments import Arguments
 from ._blobs import Blobs
@@ -125,7 +126,8 @@ class Executor(concurrent.futures.Executor):
 
         Raises:
             NotPicklable: the function or an argument can't be pickled.
-            Refused: a package of your own that the call needs is too large.
+            Refused: a package of your own that the call needs is too large, or the executor has
+                too many sets of options.
             RuntimeError: the executor is shut down.
         """
         return self._view.submit(fn, *args, **kwargs)
@@ -247,6 +249,7 @@ class Executor(concurrent.futures.Executor):
         """`text` is a PoolSpec as JSON."""
         with self._lock:
             if text not in self._pools:
+                self._check_room_for_pool()
                 pool_id = fingerprint(text)[:16]
                 self._keys.compare_and_set(f"specs/{pool_id}", text, 0)
                 store = Store(self._connection.keys(f"{self._keys.prefix}{pool_id}/"))
@@ -269,6 +272,13 @@ class Executor(concurrent.futures.Executor):
                 pool.attach()
                 self._pools[text] = pool
             return self._pools[text]
+
+    def _check_room_for_pool(self) -> None:
+        if len(self._pools) >= EXECUTOR_POOLS_MAX:
+            raise Refused(
+                f"this executor has {EXECUTOR_POOLS_MAX} sets of options or versions of its "
+                "folder; try: pass what varies as an argument, or a new executor"
+            )
 
     def _best_earlier(self, key: str, wanted: Optional[Pool]) -> Tuple[Pool, int, str]:
         """Returns the pool, number and state of the earlier call that has come furthest."""
