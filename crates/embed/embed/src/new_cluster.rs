@@ -16,6 +16,7 @@ use raftgrid_raft_driver::{
 use raftgrid_store::{BootMode, Booted, Draft, Store, StoreError, next_base_index};
 use raftgrid_store_rocks::RocksDisk;
 
+use crate::backup::copy_state;
 use crate::config::Config;
 use crate::error::StartError;
 use crate::start::create_dir;
@@ -30,7 +31,7 @@ struct Origin {
 pub(crate) fn restore(config: &Config, backup: &Path) -> Result<(), StartError> {
     found(config, |disk| {
         let copy = |target: &Path| {
-            copy_files(backup, target).map_err(|error| refusal("restore", backup, error))
+            copy_state(backup, target).map_err(|error| refusal("restore", backup, error))
         };
         let state = Draft::from_files(disk, &config.dir, copy)?;
         Ok(Origin { position: state.applied(), state })
@@ -97,14 +98,6 @@ fn install(config: &Config, origin: Origin, new: &mut Booted<RocksDisk>) -> Resu
     let index = next_base_index(index, unix_s).ok_or_else(|| refused(&"no indexes are left"))?;
     let conf = ConfState { voters: vec![config.id], ..ConfState::default() };
     state.install(new, SnapshotMeta { index, term: term + 1, conf })
-}
-
-fn copy_files(source: &Path, target: &Path) -> std::io::Result<()> {
-    for entry in fs::read_dir(source)? {
-        let entry = entry?;
-        fs::copy(entry.path(), target.join(entry.file_name()))?;
-    }
-    Ok(())
 }
 
 fn refusal(action: &'static str, dir: &Path, cause: impl Display) -> StoreError {

@@ -10,6 +10,7 @@ use raftgrid_embed_core::{Error, Service, State, StateMachine};
 use raftgrid_raft_driver::Status;
 use raftgrid_store_rocks::RocksDisk;
 
+use crate::backup::Backup;
 use crate::config::Config;
 use crate::error::StartError;
 use crate::new_cluster;
@@ -58,7 +59,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Prepares the data directory of `config` for a new cluster with the state of a
     /// [`backup`](Self::backup). It blocks. Afterwards, [`start`](Self::start) the replica with the
-    /// same `config`, and add the other members.
+    /// same `config`, and add the other members. It refuses a backup that is incomplete or damaged.
     ///
     /// The directory must be empty. The only founder must be this replica, with an id that no
     /// earlier cluster has used. That keeps the old replicas out of the new cluster. They don't
@@ -128,22 +129,25 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Writes the state to the directory `target`, which must not exist. The backup has every
-    /// command that was acknowledged before this call. Commands continue in the meantime.
+    /// command that was acknowledged before this call. Commands continue in the meantime. Its
+    /// file `manifest.json` has the digest of each other file, and is written last.
     ///
     /// On the file system of the data directory, it shares files with that by hard links. So copy
     /// it to another disk.
     pub async fn backup(&self, target: impl AsRef<Path>) -> Result<(), Error> {
         self.read(|_| ()).await?;
-        let target = target.as_ref().to_owned();
-        let checkpointer = self.running.checkpointer.clone();
-        let (sender, copied) = oneshot::channel();
-        std::thread::spawn(move || {
-            let copied = checkpointer.copy_to(&target);
-            drop(checkpointer); // It keeps the data directory open.
-            sender.send(copied)
-        });
-        let copied = copied.await.expect("a checkpoint doesn't panic");
-        copied.map_err(|error| Error::Refused { cause: error.to_string() })
+        let target = target.as_ref();
+        let backup = Backup {
+            checkpointer: self.running.checkpointer.clone(),
+            cluster_id: self.running.cluster_id.clone(),
+            node_id: self.status().node,
+            target: target.to_owned(),
+        };
+        let (sender, written) = oneshot::channel();
+        std::thread::spawn(move || sender.send(backup.write()));
+        written.await.expect("a backup doesn't panic").map_err(|error| Error::Refused {
+            cause: format!("failed to write the backup {}: {error}", target.display()),
+        })
     }
 
     /// Adds the replica `id`, which listens at `address` (host:port), and returns when it votes.

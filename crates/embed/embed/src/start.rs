@@ -39,6 +39,7 @@ pub(crate) struct Running<M> {
     _runner: Runner,
     _timekeeper: Timekeeper,
     _port: Port,
+    pub(crate) cluster_id: String,
     pub(crate) checkpointer: Checkpointer<RocksDisk>,
     pub(crate) service: Arc<Service<M, RocksDisk>>,
     /// Whether another replica knows an earlier data directory of this one.
@@ -162,6 +163,7 @@ pub(crate) fn start<M: StateMachine>(
         snapshots: snapshots.clone(),
         started: Instant::now(),
     };
+    let cluster_id = booted.identity.cluster_id.clone();
     let checkpointer = booted.tables.checkpointer();
     let driver = driver_config(config);
     let start_driver = |applier, observer| {
@@ -188,6 +190,7 @@ pub(crate) fn start<M: StateMachine>(
         _timekeeper: Timekeeper::start(service.clone())?,
         _handover: Handover(service.raft().clone()),
         _runner: runner,
+        cluster_id,
         checkpointer,
         service,
         superseded,

@@ -438,3 +438,30 @@ async fn a_backup_or_one_disk_founds_a_new_cluster() {
         assert!(matches!(refused, Err(Error::Refused { .. })), "{refused:?}");
     }
 }
+
+#[tokio::test]
+async fn a_backup_with_any_shortened_or_missing_file_is_refused() {
+    let cluster = Cluster::new(1);
+    let replicas = cluster.start(|_| ()).await;
+    for _ in 0..3 {
+        replicas[0].propose(append("a")).await.unwrap();
+        replicas[0].backup(tempfile::tempdir().unwrap().path().join("flushes")).await.unwrap();
+    }
+    let backup = cluster.dir.path().join("backup");
+    replicas[0].backup(&backup).await.unwrap();
+    drop(replicas);
+
+    let restore = || Replica::<Texts>::restore(&in_new_cluster(&cluster, 4), &backup);
+    let state = std::fs::read_dir(backup.join("state")).unwrap().map(|it| it.unwrap().path());
+    for file in state.chain([backup.join("manifest.json")]) {
+        let content = std::fs::read(&file).unwrap();
+        if let Some((_, shortened)) = content.split_last() {
+            std::fs::write(&file, shortened).unwrap();
+            assert!(restore().is_err(), "{file:?} is shortened");
+        }
+        std::fs::remove_file(&file).unwrap();
+        assert!(restore().is_err(), "{file:?} is missing");
+        std::fs::write(&file, content).unwrap();
+    }
+    restore().unwrap();
+}

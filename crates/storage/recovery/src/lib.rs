@@ -6,7 +6,6 @@
 //! cluster assigned (a lease epoch or an artifact id) is assigned again, and old replicas are
 //! ignored.
 
-pub mod backup;
 mod base;
 mod recover;
 mod replay;

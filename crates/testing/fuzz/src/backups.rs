@@ -1,7 +1,7 @@
 //! Backups as one file. A backup that passes its check has the files that its manifest names.
 
+use raftgrid_backup_files::{FileDigest, Kept, MANIFEST, Manifest, STATE, StateFile, artifact};
 use raftgrid_base::hex;
-use raftgrid_recovery::backup::{FileDigest, Kept, MANIFEST, Manifest, STATE, StateFile, artifact};
 use sha2::{Digest, Sha256};
 
 use crate::choices::Choices;
@@ -35,7 +35,7 @@ pub(crate) fn verify(choices: &mut Choices<'_>) -> bool {
     let file = outer.path().join("backup.tar");
     std::fs::write(&file, tar_files::with_files(choices, &files)).expect("writable");
 
-    let opened = raftgrid_recovery::backup::open(&file, &[], outer.path());
+    let opened = raftgrid_backup_files::open(&file, &[], outer.path());
     assert_eq!(
         std::fs::read_dir(outer.path()).expect("ours").count(),
         1 + usize::from(opened.is_ok()),

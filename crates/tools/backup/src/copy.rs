@@ -7,12 +7,12 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use raftgrid_backup_files::{
+    ARTIFACTS, BackupError, FileDigest, Kept, Manifest, STATE, StateFile, artifact,
+};
 use raftgrid_base::hex;
 use raftgrid_client::{BackupTarget, Client, ClientError};
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState, BackupHead};
-use raftgrid_recovery::backup::{
-    ARTIFACTS, BackupError, FileDigest, Kept, MANIFEST, Manifest, STATE, StateFile, artifact,
-};
 use raftgrid_state_machine::{Rows, RowsError, views};
 use raftgrid_store::{StateRows, is_plain_name};
 use raftgrid_store_rocks::RocksDisk;
@@ -66,7 +66,7 @@ pub(crate) fn make(output: Output, client: &Client, folder: &Path) -> Result<Man
         }
         have.retain(|id, _| wanted.contains(id));
         manifest.artifacts = have.into_values().collect();
-        seal(folder, &manifest).map_err(|error| write_failed(folder, &error))?;
+        manifest.write(folder).map_err(|error| write_failed(folder, &error))?;
         return Ok(manifest);
     }
     Err(Failure::new(
@@ -191,14 +191,6 @@ fn fetch(client: &Client, folder: &Path, row: &ArtifactRow) -> Result<Option<Kep
     let digest =
         if row.is_hashed_with_blake3() { FileDigest::Blake3(hex) } else { FileDigest::Sha256(hex) };
     Ok(Some(Kept { artifact: row.artifact_id, bytes: row.total_bytes, digest }))
-}
-
-/// Writes the manifest, after everything else: a backup without it is incomplete.
-fn seal(folder: &Path, manifest: &Manifest) -> io::Result<()> {
-    for name in [STATE, ARTIFACTS] {
-        File::open(folder.join(name))?.sync_all()?;
-    }
-    raftgrid_os::durable::replace(&folder.join(MANIFEST), &serde_json::to_vec_pretty(manifest)?)
 }
 
 /// Writes the files of a snapshot.

@@ -1,4 +1,4 @@
-//! Makes, verifies and restores backups. [`raftgrid_recovery::backup`] has their files.
+//! Makes, verifies and restores backups. [`raftgrid_backup_files`] has their files.
 //!
 //! A backup contains the models, keys and environments of all tasks. New files get the permissions
 //! that the umask allows, so set it to 077 first. Progress bars and warnings go to standard error.
@@ -23,7 +23,7 @@ mod target;
 mod verify;
 
 pub use copy::now_unix_s;
-pub use raftgrid_recovery::backup::Manifest;
+pub use raftgrid_backup_files::Manifest;
 pub use restore::{NewCluster, RestoredCluster};
 pub use schedule::Schedule;
 pub use scratch::Scratch;

@@ -7,11 +7,11 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use age::Identity;
+use raftgrid_backup_files::{Kept, Manifest, STATE, artifact};
 use raftgrid_base::{BoxError, hex};
 use raftgrid_config::bootstrap;
 use raftgrid_fragments::{FragmentStore, placement};
 use raftgrid_proto::v1::{ArtifactRow, MemberRow};
-use raftgrid_recovery::backup::{Kept, Manifest, STATE, artifact};
 use raftgrid_recovery::{Restoration, RestoreFile, Restored, new_cluster_id, restore};
 use raftgrid_state_machine::{CLUSTER_VERSION, force_new_cluster};
 use raftgrid_store::{Disk, StoreError};
@@ -62,8 +62,7 @@ impl NewCluster<'_> {
             return Err(Failure::new(format!("{} is not empty", dir.display()), "another --into"));
         }
         fs::create_dir_all(self.into).map_err(|error| failed(self.into, error))?;
-        let opened =
-            raftgrid_recovery::backup::open(backup, identities, self.into).map_err(failure)?;
+        let opened = raftgrid_backup_files::open(backup, identities, self.into).map_err(failure)?;
         let manifest = checked_manifest(output, opened.folder())?;
         let shared = BootstrapMembers::new(self.name, self.members, opened.folder(), &manifest);
         let make =
@@ -84,6 +83,10 @@ impl NewCluster<'_> {
 /// Reads the manifest of the backup in `folder`, and compares every file with it.
 pub(crate) fn checked_manifest(output: Output, folder: &Path) -> Result<Manifest> {
     let manifest = Manifest::read(folder).map_err(failure)?;
+    if manifest.is_of_embedded_service() {
+        let cause = "the backup is that of an embedded service";
+        return Err(Failure::new(cause, "Replica::restore, in that service's program"));
+    }
     if manifest.cluster_version > CLUSTER_VERSION {
         let cause = format!(
             "the backup has cluster version {}, and this gridctl knows versions up to \

@@ -12,9 +12,9 @@ use std::thread::sleep;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use age::x25519::{Identity, Recipient};
+use raftgrid_backup_files::{Manifest, pack};
 use raftgrid_base::Backoff;
 use raftgrid_client::Client;
-use raftgrid_recovery::backup::{Manifest, pack};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::Output;
 use time::OffsetDateTime;

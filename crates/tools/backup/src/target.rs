@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use age::x25519::Recipient;
+use raftgrid_backup_files::{Manifest, pack};
 use raftgrid_client::Client;
-use raftgrid_recovery::backup::{Manifest, pack};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::Output;
 

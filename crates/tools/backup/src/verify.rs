@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use age::Identity;
+use raftgrid_backup_files::{MANIFEST, Manifest, STATE};
 use raftgrid_base::hex;
-use raftgrid_recovery::backup::{MANIFEST, Manifest, STATE};
 use raftgrid_state_machine::{Rows, RowsError, check_invariants, views};
 use raftgrid_store::StateRows;
 use raftgrid_store_rocks::RocksDisk;
@@ -24,8 +24,7 @@ pub fn verify(
     output: Output,
 ) -> Result<Manifest> {
     let work = scratch.subfolder()?;
-    let opened =
-        raftgrid_recovery::backup::open(backup, identities, work.path()).map_err(failure)?;
+    let opened = raftgrid_backup_files::open(backup, identities, work.path()).map_err(failure)?;
     check(output, opened.folder(), work.path()).map_err(|failure| failure.about(backup.display()))
 }
 

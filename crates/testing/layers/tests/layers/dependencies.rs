@@ -31,7 +31,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("torchft-quorum", &["proto"]),
     ("raft-driver", &[]),
     ("store", &["raft-driver", "crashpoint"]),
-    ("recovery", &["os", "raft-driver", "state-machine", "store"]),
+    ("backup-files", &["os"]),
+    ("recovery", &["raft-driver", "state-machine", "store"]),
     ("store-rocks", &["store"]),
     ("fragments", &["proto", "crashpoint", "os"]),
     // Knows one folder, and nothing about the cluster.
@@ -60,6 +61,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "embed",
         &[
+            "backup-files",
             "embed-core",
             "grpc",
             "raft-driver",
@@ -174,6 +176,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "backup",
         &[
+            "backup-files",
             "client",
             "config",
             "os",
@@ -197,7 +200,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "controllers",
             "aggregation",
             "fragments",
-            "recovery",
+            "backup-files",
             "gossip",
             "http",
             "http-api",

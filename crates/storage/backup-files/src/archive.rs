@@ -10,8 +10,8 @@ use age::x25519::Recipient;
 use age::{DecryptError, Decryptor, Encryptor, Identity};
 use tempfile::TempDir;
 
-use crate::backup::error::{BackupError, Result};
-use crate::backup::manifest::{ARTIFACTS, MANIFEST, STATE};
+use crate::error::{BackupError, Result};
+use crate::manifest::{ARTIFACTS, MANIFEST, STATE};
 
 /// The first bytes of an encrypted file.
 const AGE_MAGIC: &[u8] = b"age-encryption.org/";

@@ -2,12 +2,16 @@
 //! `manifest.json`, which is written last and lists every file with its SHA-256. A backup is a
 //! directory or a tar file, which may be encrypted.
 //!
+//! The backup of an embedded service has the same form, without artifacts.
+//!
 //! A backup may come from anywhere. Reading it never leaves its folder.
 
+#[cfg(feature = "archive")]
 mod archive;
 mod error;
 mod manifest;
 
+#[cfg(feature = "archive")]
 pub use archive::{Opened, open, pack};
 pub use error::BackupError;
 pub use manifest::{ARTIFACTS, FileDigest, Kept, MANIFEST, Manifest, STATE, StateFile, artifact};

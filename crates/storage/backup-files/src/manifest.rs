@@ -8,7 +8,7 @@ use raftgrid_base::hex;
 use raftgrid_os::digest::{Algorithm, Hasher};
 use serde::{Deserialize, Serialize};
 
-use crate::backup::error::{BackupError, Result};
+use crate::error::{BackupError, Result};
 
 const FORMAT: u64 = 1;
 pub const MANIFEST: &str = "manifest.json";
@@ -20,6 +20,23 @@ pub struct StateFile {
     pub name: String,
     pub bytes: u64,
     pub sha256: String,
+}
+
+impl StateFile {
+    /// Reads each file in `folder`, and returns their sizes and digests, sorted by name.
+    pub fn list(folder: &Path) -> io::Result<Vec<Self>> {
+        let mut files = Vec::new();
+        for entry in std::fs::read_dir(folder)? {
+            let entry = entry?;
+            files.push(Self {
+                name: entry.file_name().to_string_lossy().into_owned(),
+                bytes: entry.metadata()?.len(),
+                sha256: hex_digest(&entry.path(), Algorithm::Sha256)?,
+            });
+        }
+        files.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(files)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,7 +74,7 @@ impl FileDigest {
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
     format: u64,
-    /// Version of the gridctl that made the backup.
+    /// The release of raftgrid that made the backup.
     pub version: String,
     pub made_unix_s: u64,
     pub cluster_id: String,
@@ -67,7 +84,7 @@ pub struct Manifest {
     pub index: u64,
     pub term: u64,
     pub cluster_version: u64,
-    /// SHA-256 over all rows.
+    /// SHA-256 over all rows. An embedded service has none.
     pub state_digest: String,
     pub state: Vec<StateFile>,
     pub artifacts: Vec<Kept>,
@@ -99,18 +116,18 @@ impl Manifest {
                 "{} is not a complete backup: failed to read {MANIFEST}: {error}",
                 folder.display()
             );
-            BackupError::new(cause, "a directory or file that gridctl cluster backup made")
+            BackupError::new(cause, "a backup that ended without an error")
         })?;
         let unknown = |cause: String| {
             BackupError::new(
                 format!("{}: {cause}", path.display()),
-                "a newer gridctl, or another backup",
+                "a newer release, or another backup",
             )
         };
         let manifest: Self =
             serde_json::from_slice(&text).map_err(|error| unknown(error.to_string()))?;
         if manifest.format != FORMAT {
-            return Err(unknown(format!("this gridctl doesn't know format {}", manifest.format)));
+            return Err(unknown(format!("this release doesn't know format {}", manifest.format)));
         }
         match manifest
             .state
@@ -120,6 +137,19 @@ impl Manifest {
             Some(file) => Err(unknown(format!("{:?} is not a plain file name", file.name))),
             None => Ok(manifest),
         }
+    }
+
+    /// Completes the backup in `folder`. Call it last, when all other files are durable.
+    pub fn write(&self, folder: &Path) -> io::Result<()> {
+        for name in [STATE, ARTIFACTS] {
+            File::open(folder.join(name))?.sync_all()?;
+        }
+        raftgrid_os::durable::replace(&folder.join(MANIFEST), &serde_json::to_vec_pretty(self)?)
+    }
+
+    /// Returns false for a backup of `controld`.
+    pub fn is_of_embedded_service(&self) -> bool {
+        self.state_digest.is_empty()
     }
 
     /// Returns the size of all files, as the manifest states it.
@@ -168,9 +198,13 @@ fn has_content(path: &Path, bytes: u64, digest: &FileDigest) -> io::Result<bool>
     if !found.is_file() || found.len() != bytes {
         return Ok(false);
     }
-    let mut hash = Hasher::new(digest.algorithm());
+    Ok(hex_digest(path, digest.algorithm())? == digest.hex())
+}
+
+fn hex_digest(path: &Path, algorithm: Algorithm) -> io::Result<String> {
+    let mut hash = Hasher::new(algorithm);
     io::copy(&mut io::BufReader::with_capacity(1 << 20, File::open(path)?), &mut hash)?;
-    Ok(hex::encode(&hash.digest()) == digest.hex())
+    Ok(hex::encode(&hash.digest()))
 }
 
 #[cfg(test)]
