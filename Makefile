@@ -4,7 +4,7 @@ SHELL := /bin/sh
 .DEFAULT_GOAL := help
 
 # The programs go into TARGET, and all intermediate files into BUILD. Clones share BUILD if the
-# folder SHARED_BUILD exists (docs/explanation/build.md).
+# folder SHARED_BUILD exists (docs/internals/build.md).
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 SHARED_BUILD := $(HOME)/.cache/raftgrid/target
 BUILD := $(or $(CARGO_BUILD_BUILD_DIR),$(wildcard $(SHARED_BUILD)),$(TARGET))
@@ -47,7 +47,7 @@ build: toolchain ## Compile the programs of the demo into target/debug
 release: toolchain ## Compile optimized programs into target/release
 	cargo build $(LOCKED) --release --features controld/jemalloc $(PROGRAMS) $(MORE_PROGRAMS)
 
-# Tests (docs/explanation/tests.md)
+# Tests (docs/internals/tests.md)
 
 RUN_TESTS = @TARGET='$(TARGET)' sh scripts/test.sh
 

@@ -20,12 +20,12 @@ from pathlib import Path
 import tomllib
 
 DEFINITIONS = Path("scripts/campaigns.toml")
-RECORD = Path("docs/reference/campaigns.md")
+RECORD = Path("docs/internals/campaigns.md")
 LOGS = Path("target/campaigns")
 RECORD_HEAD = """\
 # Campaigns
 
-The last run of each [campaign](../how-to/run-the-campaigns.md). `make campaigns` writes this page.
+The last run of each [campaign](../internals/run-the-campaigns.md). `make campaigns` writes this page.
 The digest covers the campaign's commands and the files that it depends on.
 
 | part | commit | digest | date | first seed | minutes | result |

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Compiles the fuzz targets with coverage, and runs each under libFuzzer
-# (docs/explanation/tests.md). A folder outside the clone keeps the inputs that reached new code,
+# (docs/internals/tests.md). A folder outside the clone keeps the inputs that reached new code,
 # so each run continues the last one. It also has the logs, and the inputs that failed.
 # usage: fuzz.sh SEED SECONDS TARGET...
 set -eu

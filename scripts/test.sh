@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs a tier of the short tests (docs/explanation/tests.md). The Makefile installs what they need.
+# Runs a tier of the short tests (docs/internals/tests.md). The Makefile installs what they need.
 # usage: test.sh quick | main | others | only NAME
 set -eu
 . scripts/test-environment.sh

@@ -73,7 +73,7 @@ const SECURE_REPLICAS: Page =
     Page { path: "docs/how-to/secure-replicas.md", needs_cluster: false, check: |_, _| () };
 
 const CAMPAIGNS: Page =
-    Page { path: "docs/how-to/run-the-campaigns.md", needs_cluster: false, check: |_, _| () };
+    Page { path: "docs/internals/run-the-campaigns.md", needs_cluster: false, check: |_, _| () };
 
 /// Defines `PAGES`, and a test for each page.
 macro_rules! pages {
@@ -206,7 +206,7 @@ fn every_command_is_run_or_has_known_verbs_and_flags() {
             }
         }
         // The reference shows forms of commands, such as `gridctl NOUN --help`.
-        if !page.starts_with("docs/reference/") && !page.starts_with("docs/explanation/decisions/")
+        if !page.starts_with("docs/reference/") && !page.starts_with("docs/internals/decisions/")
         {
             inline_code(&page).iter().for_each(|code| check_usage(&page, code));
         }

@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn the_manual_lists_every_point_with_what_is_true_there() {
-        let manual = include_str!("../../../../docs/reference/crash-points.md");
+        let manual = include_str!("../../../../docs/internals/crash-points.md");
         for info in POINTS {
             let row = manual.lines().find(|line| line.starts_with(&format!("| `{}` |", info.name)));
             assert!(

@@ -1,4 +1,4 @@
-//! Checks the invariants of docs/explanation/invariants.md, for tests, the simulator and tools.
+//! Checks the invariants of docs/internals/invariants.md, for tests, the simulator and tools.
 //!
 //! A violation begins with the number of the invariant. Some invariants, such as 3 and 4, compare
 //! two states. They are asserted where the rows are written.

@@ -2,7 +2,7 @@
 //!
 //! The leader's mirror keeps a backlog of artifacts, names the objects, and uploads them. It
 //! replicates no state; it asks the destination what it already has. No caller ever waits for it.
-//! `controld` starts it and provides a [`Source`] of artifacts. docs/explanation/decisions/0038 has
+//! `controld` starts it and provides a [`Source`] of artifacts. docs/internals/decisions/0038 has
 //! the reasons for this design.
 //!
 //! Invariants:

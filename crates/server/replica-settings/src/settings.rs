@@ -178,7 +178,7 @@ pub struct ControldSettings {
     /// Another name for `raft.election_timeout`. The larger value is used.
     #[structopt(long, name = "raft.heartbeat_timeout", value_name = "TIME")]
     pub raft_heartbeat_timeout: Option<Millis>,
-    /// How long a new cluster [waits](../explanation/decisions/0008-lost-disks.md) for bootstrap
+    /// How long a new cluster [waits](../internals/decisions/0008-lost-disks.md) for bootstrap
     /// members that don't answer. Default: no limit; `5s` with preset `local`.
     #[structopt(long, name = "raft.bootstrap_wait", value_name = "TIME")]
     pub raft_bootstrap_wait: Option<Millis>,

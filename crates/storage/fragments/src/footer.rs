@@ -5,7 +5,7 @@
 //! footer is an unfinished upload, not a fragment.
 //!
 //! The digest of a whole artifact is the SHA-256 of its data. That of an erasure-coded fragment is
-//! a *table digest*, which needs no second pass over the data. docs/reference/storage-format.md
+//! a *table digest*, which needs no second pass over the data. docs/internals/storage-format.md
 //! says what it can miss.
 
 use sha2::{Digest, Sha256};

@@ -8,7 +8,7 @@
 //! cache of its applied entries.
 //!
 //! The store starts no threads and uses no clock. It reaches files and databases only through the
-//! trait [`Disk`]. docs/reference/storage-format.md describes the formats.
+//! trait [`Disk`]. docs/internals/storage-format.md describes the formats.
 
 mod applied_state;
 mod base_index;

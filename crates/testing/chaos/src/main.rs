@@ -1,4 +1,4 @@
-//! The program `raftgrid-chaos`. See docs/explanation/fault-injection.md.
+//! The program `raftgrid-chaos`. See docs/internals/fault-injection.md.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Fuzz targets for all readers of outside bytes (docs/explanation/tests.md).
+//! Fuzz targets for all readers of outside bytes (docs/internals/tests.md).
 //!
 //! A target builds mostly valid input from the fuzzer's bytes, and damages it. So the fuzzer gets
 //! past checksums and signatures. A target panics if the reader does, or if it accepts a wrong

@@ -10,7 +10,7 @@
 //! The simulator runs the code that ships: the Raft driver, the store, the replica with its state
 //! machine and controllers, and the worker's executor. It simulates the network, the disks, the
 //! clocks and the processes. The same seed always gives the same events, byte for byte. `gridctl
-//! sim` replays a seed, and docs/how-to/run-the-campaigns.md explains how to read a failure.
+//! sim` replays a seed, and docs/internals/run-the-campaigns.md explains how to read a failure.
 //! [`embedded`] runs the state machine of another program.
 //!
 //! To stay deterministic, this crate must not use the machine's clock, random numbers that don't

@@ -1,7 +1,7 @@
 """Frozen tensors: the part of a torch module that isn't in the job's model.
 
 Each trainer has its own copy. The model has only their SHA-256, in its description. See
-docs/explanation/decisions/0066-frozen-tensors.md. This module can be imported without torch.
+docs/internals/decisions/0066-frozen-tensors.md. This module can be imported without torch.
 """
 
 from __future__ import annotations

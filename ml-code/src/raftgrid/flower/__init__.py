@@ -1,7 +1,7 @@
 """Runs Flower apps as they are. `gridctl flower run` submits a job, and its tasks call `main`.
 
 The task JOB/serverapp runs the ServerApp, and each task JOB/supernode-N runs the ClientApp. They
-talk through replicated keys. docs/explanation/decisions/0052-flower.md has the reasons,
+talk through replicated keys. docs/internals/decisions/0052-flower.md has the reasons,
 and 0064-private-jobs.md says what stays at a site.
 """
 

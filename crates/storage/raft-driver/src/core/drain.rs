@@ -1,6 +1,6 @@
 //! Drains raft-rs after the inputs of a turn.
 //!
-//! Durability depends on the order of the steps here; docs/explanation/raft-driver.md explains it.
+//! Durability depends on the order of the steps here; docs/internals/raft-driver.md explains it.
 //! Only
 //! `ready`, `advance_append_async` and `on_persist_ready` are used, never `advance` or a
 //! `LightReady`. So a new commit index arrives with the next `Ready`.

@@ -13,7 +13,7 @@
 //! * truncated ≤ flushed ≤ applied ≤ commit ≤ last, except during an install.
 //! * Stale inputs are ignored.
 //!
-//! docs/explanation/raft-driver.md explains the order of the steps in `drain.rs`.
+//! docs/internals/raft-driver.md explains the order of the steps in `drain.rs`.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 

@@ -1,4 +1,4 @@
-//! Keys and records of the log's database. docs/reference/storage-format.md describes them.
+//! Keys and records of the log's database. docs/internals/storage-format.md describes them.
 //!
 //! The key of an entry contains its index in big-endian order, so keys are sorted by index. The
 //! database also contains *runs*: the first index of each sequence of entries with the same term.

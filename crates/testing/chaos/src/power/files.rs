@@ -76,7 +76,7 @@ pub enum Survival {
     /// The first changes of each file and directory, up to a random one. The last write may be torn
     /// between two sectors.
     Prefix,
-    /// Like `Prefix`, but the last write may be torn anywhere. docs/reference/storage-format.md
+    /// Like `Prefix`, but the last write may be torn anywhere. docs/internals/storage-format.md
     /// doesn't require the store to recover from this.
     Torn,
     /// Random changes of each file, and the first changes of each directory. The last write may be

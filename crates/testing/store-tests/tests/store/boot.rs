@@ -274,7 +274,7 @@ fn a_torn_record_that_was_never_synced_is_not_a_loss() {
 /// After a power cut, the end of one write-ahead file can be missing although the next file exists.
 #[test]
 fn the_log_ends_before_a_gap_that_was_never_synced() {
-    // Keys and values as in docs/reference/storage-format.md.
+    // Keys and values as in docs/internals/storage-format.md.
     let key = |first: u8, index: u64| [&[first][..], &index.to_be_bytes()].concat();
     let run = |index| key(0x10, index);
     let entry = |index| key(0x20, index);

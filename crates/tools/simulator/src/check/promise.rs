@@ -2,7 +2,7 @@
 //!
 //! When a message leaves a process, this checker compares it with what the disk would still have
 //! after a loss of power. It also compares all votes with each other. It decodes the log's keys and
-//! records by itself, as docs/reference/storage-format.md defines them.
+//! records by itself, as docs/internals/storage-format.md defines them.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The content of a snapshot. docs/reference/storage-format.md describes its JSON.
+//! The content of a snapshot. docs/internals/storage-format.md describes its JSON.
 
 use std::collections::{BTreeMap, BTreeSet};
 

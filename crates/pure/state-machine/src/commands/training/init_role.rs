@@ -1,6 +1,6 @@
 //! Which trainer makes the first model of a job: its init task, or another trainer while the init
 //! task has no lease. Otherwise, trainers that use all slots would wait forever for an init task
-//! that waits for a slot. See docs/explanation/decisions/0004-init-task-and-verify-leases.md.
+//! that waits for a slot. See docs/internals/decisions/0004-init-task-and-verify-leases.md.
 
 use raftgrid_proto::v1::JobRow;
 
