@@ -134,6 +134,11 @@ fn prepare_data_dir(
     config: &StartupConfig,
     logger: &Logger,
 ) -> Result<(RocksDisk, DiskSpaceMonitor<RocksDisk>)> {
+    anyhow::ensure!(
+        !raftgrid_backup_files::is_backup(&config.data_dir),
+        "{} is a backup, and no data directory; try: gridctl cluster restore",
+        config.data_dir.display()
+    );
     // Models, keys and the environments of tasks are for this user only.
     DirBuilder::new().recursive(true).mode(0o700).create(&config.data_dir).with_context(|| {
         format!(

@@ -16,6 +16,7 @@ use crate::host::Host;
 use crate::members::{self, Member};
 use crate::overlay::Overlay;
 use crate::state_machine::StateMachine;
+use crate::tables::STORES;
 use crate::timers::Timers;
 
 /// Makes the embedder's state machine one of the driver.
@@ -76,6 +77,9 @@ impl<M: StateMachine, D: Disk> driver::StateMachine for Applier<M, D> {
         let Some(last) = entries.last() else { return Vec::new() };
         let applied = apply_entries::<M>(&self.tables, entries);
         self.commit(&applied.changes, (last.index, last.term), None);
+        if applied.changes.iter().any(|change| change.table == STORES) {
+            self.report_members();
+        }
         self.report_timers(applied.timers);
         applied.answers
     }

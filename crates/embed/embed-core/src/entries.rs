@@ -10,6 +10,7 @@ use raftgrid_raft_driver::{Committed, Term};
 use crate::clock::Stamp;
 use crate::codec::{decode, encode};
 use crate::limits::{REPLY_BYTES_MAX, TIMERS_FIRED_MAX};
+use crate::members;
 use crate::overlay::Overlay;
 use crate::request::Answer;
 use crate::sessions::{self, Header, Seen};
@@ -85,6 +86,10 @@ fn apply_payload<M: StateMachine>(
         return Answer::Done(Bytes::new());
     }
     let (header, command) = Header::split(command).expect("each command has a header");
+    if header.is_registration() {
+        members::register(&mut state.rows, command);
+        return Answer::Done(Bytes::new());
+    }
     match sessions::look_up(&mut state.rows, header) {
         Seen::Forgotten => Answer::Forgotten,
         Seen::Applied(reply) => Answer::Done(reply),

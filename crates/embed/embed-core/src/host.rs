@@ -25,7 +25,7 @@ pub trait Host: Send + Sync + 'static {
     fn snapshot_progress(&self) -> u64;
     /// Reports the host:port with which a replica was added.
     fn set_address(&self, id: NodeId, address: String);
-    /// Returns the data directory with which a replica has called this one.
+    /// Returns the data directory with which a replica has called this one, or its own.
     fn store_of(&self, id: NodeId) -> Option<StoreId>;
     /// Makes this replica refuse `id` with any other data directory.
     fn set_store(&self, id: NodeId, store: StoreId) -> Result<(), BoxError>;

@@ -114,11 +114,16 @@ impl<M: StateMachine, D: Disk> Leader<M, D> {
     }
 
     pub(crate) fn timers(&self) -> Step<Timers> {
+        self.read_rows(Timers::read)
+    }
+
+    /// Reads the state of this replica, however old it is.
+    pub(crate) fn read_rows<T>(&self, read: impl FnOnce(&Overlay<'_>) -> T) -> Step<T> {
         let view = self.tables.view();
         let rows = Overlay::new(&view);
-        let timers = Timers::read(&rows);
+        let found = read(&rows);
         rows.finish().map_err(|error: RowsError| Answer::retry(error))?;
-        Ok(timers)
+        Ok(found)
     }
 
     /// Returns when the state here has everything that was acknowledged before.
@@ -128,11 +133,7 @@ impl<M: StateMachine, D: Disk> Leader<M, D> {
 
     async fn member(&self, id: NodeId) -> Step<Option<Member>> {
         self.read_index().await?;
-        let view = self.tables.view();
-        let rows = Overlay::new(&view);
-        let member = members::get(&rows, id);
-        rows.finish().map_err(|error: RowsError| Answer::retry(error))?;
-        Ok(member)
+        self.read_rows(|rows| members::get(rows, id))
     }
 
     /// Adds a learner, unless the replica is a member already.
@@ -148,7 +149,9 @@ impl<M: StateMachine, D: Disk> Leader<M, D> {
                 return refused(format!("replica {id} was removed; choose a new id"));
             }
             Some(Member::Added(known)) if known != address => {
-                return refused(format!("replica {id} is already a member, at {known}"));
+                return refused(format!(
+                    "replica {id} is already a member, at {known}; remove it, and choose a new id"
+                ));
             }
             Some(Member::Added(_)) => {}
             None => match self

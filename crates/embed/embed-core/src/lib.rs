@@ -25,6 +25,7 @@ mod leader;
 pub mod limits;
 mod members;
 mod overlay;
+mod registrar;
 mod request;
 mod service;
 mod sessions;

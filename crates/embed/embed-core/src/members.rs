@@ -34,7 +34,7 @@ pub(crate) fn ids(conf: &ConfState) -> impl Iterator<Item = NodeId> {
         .copied()
 }
 
-/// Returns the data directory with which an added replica became a voter.
+/// Returns the data directory of a voter, if the state has it.
 pub(crate) fn store(rows: &Overlay<'_>, id: NodeId) -> Option<StoreId> {
     rows.get(STORES, &id.to_be_bytes())?.as_ref().try_into().ok()
 }
@@ -60,6 +60,15 @@ pub(crate) fn change(rows: &mut Overlay<'_>, old: &ConfState, new: &ConfState, m
     }
     for id in ids(old).filter(|id| !new.contains(*id)) {
         retire(rows, id);
+    }
+}
+
+/// Records the data directory of a founder, from a `context`. The first record stays.
+pub(crate) fn register(rows: &mut Overlay<'_>, mut context: &[u8]) {
+    if let Ok(id) = context.try_get_u64()
+        && store(rows, id).is_none()
+    {
+        rows.set(STORES, &id.to_be_bytes(), Some(context.to_vec()));
     }
 }
 

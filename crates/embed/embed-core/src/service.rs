@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use futures::future::{BoxFuture, Either, select};
+use futures::future::{BoxFuture, Either, join, select};
 use raftgrid_base::mutant;
 use raftgrid_raft_driver::{Index, NodeId, Observer, RaftHandle, StartError, Status, Term};
 use raftgrid_store::{Disk, StateTables};
@@ -24,7 +24,7 @@ use crate::request::{Answer, Request};
 use crate::sessions::Session;
 use crate::state::State;
 use crate::state_machine::StateMachine;
-use crate::timekeeper;
+use crate::{registrar, timekeeper};
 
 /// Settings of a [`Service`].
 #[derive(Clone, Copy, Debug)]
@@ -91,9 +91,11 @@ impl<M: StateMachine, D: Disk> Service<M, D> {
         Ok((Self { settings, host, local, session, leader, applied, next_timer_ms }, runner))
     }
 
-    /// Makes timers fire. Poll it from the start until it ends, which it does with the driver.
-    pub async fn keep_time(&self) {
-        timekeeper::run(&self.local, self.leader.clone(), self.next_timer_ms.clone()).await;
+    /// Does the leader's own work, such as firing timers. Poll it from the start until it ends,
+    /// which it does with the driver.
+    pub async fn run_duties(&self) {
+        let timers = timekeeper::run(&self.local, self.leader.clone(), self.next_timer_ms.clone());
+        join(timers, registrar::run(&self.local, self.leader.clone())).await;
     }
 
     /// Returns the driver, for the transport and for its status.

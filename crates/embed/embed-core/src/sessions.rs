@@ -31,6 +31,13 @@ pub(crate) struct Header {
 }
 
 impl Header {
+    /// Marks a payload of the registrar. No replica has the id 0.
+    pub(crate) const REGISTRATION: Self = Self { replica: 0, id: 0, floor: 0 };
+
+    pub(crate) fn is_registration(self) -> bool {
+        self.replica == Self::REGISTRATION.replica
+    }
+
     pub(crate) fn with(self, command: &[u8]) -> Bytes {
         let mut payload = Vec::new();
         payload.put_u64(self.replica);

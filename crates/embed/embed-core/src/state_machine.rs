@@ -33,6 +33,7 @@ pub trait StateMachine: 'static {
     /// 2. Correct the function, so that it handles the command, for example with an error as its
     ///    reply. For all other commands it must do what it did, because a restart applies some of
     ///    them again. If you can't tell the command from others, compare [`State::index`].
+    ///    That also matches the other commands of the entry, none of which was acknowledged.
     /// 3. Start the new program on all replicas. They apply the entry, and continue.
     ///
     /// If only one replica panics, the function isn't deterministic, or that replica runs another

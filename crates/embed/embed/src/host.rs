@@ -22,6 +22,8 @@ use raftgrid_transport_proto::{EmbeddedRequest, EmbeddedResponse};
 pub(crate) struct ProcessHost {
     pub(crate) connections: Connections,
     pub(crate) book: Arc<AddressBook>,
+    /// The id of this replica, and its data directory.
+    pub(crate) own: (NodeId, StoreId),
     pub(crate) stores: PeerStores<RocksDisk>,
     pub(crate) snapshots: Arc<StoredSnapshots<RocksDisk>>,
     pub(crate) started: Instant,
@@ -62,7 +64,8 @@ impl Host for ProcessHost {
     }
 
     fn store_of(&self, id: NodeId) -> Option<StoreId> {
-        self.stores.store_of(id)
+        let (own_id, own_store) = self.own;
+        if id == own_id { Some(own_store) } else { self.stores.store_of(id) }
     }
 
     fn set_store(&self, id: NodeId, store: StoreId) -> Result<(), BoxError> {

@@ -41,10 +41,11 @@ pub(crate) fn restore(config: &Config, backup: &Path) -> Result<(), StartError> 
 /// Applies the whole log. An entry that isn't known to be committed may have been acknowledged.
 pub(crate) fn recover<M: StateMachine>(config: &Config, old_dir: &Path) -> Result<(), StartError> {
     found(config, |disk| {
-        let identity = Store::identity(disk, old_dir)?
+        let identity = Store::identity(disk, old_dir)
+            .map_err(StoreError::for_recovery)?
             .ok_or_else(|| refusal("recover", old_dir, "it has no data of a replica"))?;
         let mode = BootMode::Join { cluster_id: identity.cluster_id, node_id: identity.node_id };
-        let old = Store::open(disk.clone(), old_dir, mode)?;
+        let old = Store::open(disk.clone(), old_dir, mode).map_err(StoreError::for_recovery)?;
         let mut state = Draft::from_tables(&old, disk, &config.dir)?;
         let last = old.log.reader().last_index();
         old.each_entry(state.applied().0, last, |entry| {

@@ -155,6 +155,7 @@ impl<M: StateMachine> Replica<M> {
     /// The new replica first gets a snapshot. Until it has caught up, it doesn't count for a
     /// majority. The call waits as long as the replica makes progress. After
     /// [`Error::Unavailable`], call this again. Otherwise the replica remains without a vote.
+    /// After a wrong address, remove the replica, and add it with a new id.
     pub async fn add_member(&self, id: u64, address: &str) -> Result<(), Error> {
         self.service()?.add_member(id, address).await
     }

@@ -37,7 +37,7 @@ const BASE_INDEX: u64 = 1;
 pub(crate) struct Running<M> {
     _handover: Handover,
     _runner: Runner,
-    _timekeeper: Timekeeper,
+    _duties: Duties,
     _port: Port,
     pub(crate) cluster_id: String,
     pub(crate) checkpointer: Checkpointer<RocksDisk>,
@@ -61,19 +61,19 @@ impl Drop for Handover {
     }
 }
 
-/// The thread that makes timers fire. It ends with the driver.
-struct Timekeeper(Option<JoinHandle<()>>);
+/// The thread of the leader's own work, such as timers. It ends with the driver.
+struct Duties(Option<JoinHandle<()>>);
 
-impl Timekeeper {
+impl Duties {
     fn start<M: StateMachine>(service: Arc<Service<M, RocksDisk>>) -> Result<Self, StartError> {
-        let thread = std::thread::Builder::new().name("replica-timers".to_owned());
-        let spawned = thread.spawn(move || futures::executor::block_on(service.keep_time()));
+        let thread = std::thread::Builder::new().name("replica-duties".to_owned());
+        let spawned = thread.spawn(move || futures::executor::block_on(service.run_duties()));
         let thread = spawned.map_err(|cause| StartError::Io { action: "start a thread", cause })?;
         Ok(Self(Some(thread)))
     }
 }
 
-impl Drop for Timekeeper {
+impl Drop for Duties {
     fn drop(&mut self) {
         // The thread keeps the data directory open.
         let _ = self.0.take().map(JoinHandle::join);
@@ -159,6 +159,7 @@ pub(crate) fn start<M: StateMachine>(
     let host = ProcessHost {
         connections: Connections::new(dialer, identity.clone(), book.clone()),
         book: book.clone(),
+        own: (config.id, booted.identity.store_uuid.into_bytes()),
         stores: booted.peer_stores.clone(),
         snapshots: snapshots.clone(),
         started: Instant::now(),
@@ -187,7 +188,7 @@ pub(crate) fn start<M: StateMachine>(
     let services = vec![raft_service, forwarded_calls(gate, Arc::downgrade(&service))];
     Ok(Running {
         _port: Port::open(config, &network.env, network.tls.as_ref(), services)?,
-        _timekeeper: Timekeeper::start(service.clone())?,
+        _duties: Duties::start(service.clone())?,
         _handover: Handover(service.raft().clone()),
         _runner: runner,
         cluster_id,
@@ -249,6 +250,10 @@ fn open_store(
     network: &Network,
     is_wanted: &dyn Fn() -> bool,
 ) -> Result<Booted<RocksDisk>, StartError> {
+    if raftgrid_backup_files::is_backup(&config.dir) {
+        let cause = "it is a backup; give Replica::restore an empty directory".to_owned();
+        return Err(StartError::Config { field: "dir", cause });
+    }
     create_dir(&config.dir)?;
     let mut refusal = None;
     let booted =

@@ -331,6 +331,27 @@ async fn a_follower_refuses_an_added_replica_that_lost_its_disk() {
 }
 
 #[tokio::test]
+async fn each_founder_learns_the_data_directories_of_all_others() {
+    let cluster = Cluster::new(3);
+    drop(cluster.start(|_| ()).await);
+    // Only one founder asks for votes now, so the other two never talk to each other.
+    for id in 1..=3 {
+        let _may_be_missing = std::fs::remove_file(cluster.config(id).dir.join("peer-stores"));
+    }
+    let patient = |config: &mut Config| {
+        config.election_timeout *= if config.id == 1 { 1 } else { 10 };
+    };
+    let _replicas = cluster.start(patient).await;
+    let knows = |id: u64, other: u64| {
+        let known = std::fs::read_to_string(cluster.config(id).dir.join("peer-stores"));
+        known.is_ok_and(|text| text.contains(&format!("\"{other}\":")))
+    };
+    while !(knows(2, 3) && knows(3, 2)) {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+#[tokio::test]
 async fn an_old_copy_of_a_data_directory_gets_no_reply_of_an_earlier_command() {
     let cluster = Cluster::new(3);
     let dir = cluster.config(3).dir;
@@ -464,4 +485,8 @@ async fn a_backup_with_any_shortened_or_missing_file_is_refused() {
         std::fs::write(&file, content).unwrap();
     }
     restore().unwrap();
+    let mut in_backup = in_new_cluster(&cluster, 4);
+    in_backup.dir = backup;
+    let refused = Replica::<Texts>::start(in_backup).await.unwrap_err();
+    assert!(refused.to_string().contains("it is a backup"), "{refused}");
 }

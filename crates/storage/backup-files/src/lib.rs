@@ -14,4 +14,6 @@ mod manifest;
 #[cfg(feature = "archive")]
 pub use archive::{Opened, open, pack};
 pub use error::BackupError;
-pub use manifest::{ARTIFACTS, FileDigest, Kept, MANIFEST, Manifest, STATE, StateFile, artifact};
+pub use manifest::{
+    ARTIFACTS, FileDigest, Kept, MANIFEST, Manifest, STATE, StateFile, artifact, is_backup,
+};

@@ -187,6 +187,11 @@ impl Manifest {
     }
 }
 
+/// Returns whether the folder has a manifest. A replica must not take it for its data directory.
+pub fn is_backup(folder: &Path) -> bool {
+    folder.join(MANIFEST).exists()
+}
+
 /// Path of an artifact.
 pub fn artifact(folder: &Path, id: u64) -> PathBuf {
     folder.join(ARTIFACTS).join(id.to_string())

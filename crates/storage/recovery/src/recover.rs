@@ -68,14 +68,14 @@ pub struct CommittedArtifact {
 /// open.
 pub fn recover<D: Disk>(disk: D, dir: &Path, recovery: Recovery) -> Result<Recovered, StoreError> {
     let refused = |cause: &str| refusal(dir, cause);
-    let Some(identity) = Store::identity(&disk, dir)? else {
+    let Some(identity) = Store::identity(&disk, dir).map_err(StoreError::for_recovery)? else {
         return Err(refused("there is no replica's data in it; check --data-dir"));
     };
     // Open the directory with its own cluster id. Later starts can use the new id or the original
     // one.
     let mode =
         BootMode::Join { cluster_id: identity.cluster_id.clone(), node_id: recovery.node_id };
-    let mut booted = Store::open(disk.clone(), dir, mode)?;
+    let mut booted = Store::open(disk.clone(), dir, mode).map_err(StoreError::for_recovery)?;
     let Some(conf) = booted.tables.conf().cloned() else {
         return Err(refused("it joined and never got any state; there is nothing to recover"));
     };

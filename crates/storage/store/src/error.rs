@@ -36,7 +36,7 @@ pub enum StoreError {
     /// The directory belongs to another replica.
     #[error(
         "failed to open {dir}: it belongs to replica {found}, not to replica {wanted}; \
-         give this replica its own data directory or correct --node-id"
+         give this replica its own data directory or correct its id"
     )]
     OtherNode {
         dir: String,
@@ -72,8 +72,8 @@ pub enum StoreError {
     },
     /// A replica that started as a joiner was started as a bootstrap member.
     #[error(
-        "failed to create a cluster in {dir}: this replica was started with --join and has no \
-         state yet; start it with --join again, or remove the directory"
+        "failed to create a cluster in {dir}: this replica began to join or to restore one, and \
+         has no state yet; do that again, or remove the directory"
     )]
     JoinerAsBootstrapMember { dir: String },
     /// The cluster exists already, so a bootstrap member must not create it again.
@@ -118,4 +118,15 @@ pub enum StoreError {
         /// The rule that was broken.
         cause: String,
     },
+}
+
+impl StoreError {
+    /// Replaces the advice to remove a damaged directory, for a recovery: it may be the last copy.
+    pub fn for_recovery(self) -> Self {
+        let (Self::Corrupt { dir, cause } | Self::LostLog { dir, cause }) = self else {
+            return self;
+        };
+        let cause = format!("{cause}; keep this directory, and try another replica's or a backup");
+        Self::NewCluster { action: "recover", dir, cause }
+    }
 }

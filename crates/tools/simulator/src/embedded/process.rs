@@ -166,14 +166,14 @@ impl<M: Simulated> Process<M> {
                 )
             })?;
         let service = Arc::new(service);
-        let timekeeper = service.clone();
-        let timers = async move {
-            timekeeper.keep_time().await;
+        let leader = service.clone();
+        let duties = async move {
+            leader.run_duties().await;
             pending().await
         };
         let snapshots = booted.snapshots;
         Ok(Self {
-            tasks: vec![timers.boxed_local()],
+            tasks: vec![duties.boxed_local()],
             driver,
             service,
             snapshots,
