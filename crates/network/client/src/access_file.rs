@@ -12,6 +12,9 @@ use crate::config::ClientConfig;
 /// Bytes of an access file or a token file.
 const FILE_BYTES_MAX: u64 = 2 << 20;
 
+/// In a worker's directory: an access file with the worker's token, and its `node_id`.
+pub const WORKER_IDENTITY_FILE: &str = "identity.json";
+
 /// The content of an access file. docs/reference/access.md describes the format.
 #[derive(Clone, Debug, Default)]
 pub struct AccessFile {
@@ -37,7 +40,7 @@ pub struct AccessFileError {
 pub enum AccessProblem {
     #[error(transparent)]
     Unreadable(#[from] std::io::Error),
-    #[error("line {line} is not the JSON of `gridctl user add` or `gridctl node invite`")]
+    #[error("line {line} is not the JSON of `gridctl user add` or `gridctl node invite --out`")]
     NotJson { line: usize },
     #[error("`endpoints` must be a list of HOST:PORT")]
     Endpoints,
@@ -45,7 +48,7 @@ pub enum AccessProblem {
     Trust(#[from] TrustError),
     #[error(transparent)]
     Token(#[from] MalformedToken),
-    #[error("its token is not an invitation; get one with `gridctl node invite`")]
+    #[error("its token is not an invitation; get one with `gridctl node invite --out FILE`")]
     NoInvitation,
     #[error("it has no `node_id`; delete it, and start the worker with --join")]
     NoNodeId,
@@ -63,6 +66,8 @@ struct Json {
     token: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     token_file: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    node_id: Option<String>,
 }
 
 impl AccessFile {
@@ -90,7 +95,17 @@ impl AccessFile {
 
     /// Returns the content of the file, with the token.
     pub fn to_json(&self) -> String {
+        self.to_json_with(None)
+    }
+
+    /// Returns the content of [`WORKER_IDENTITY_FILE`].
+    pub fn to_worker_identity(&self, node_id: &str) -> String {
+        self.to_json_with(Some(node_id.to_owned()))
+    }
+
+    fn to_json_with(&self, node_id: Option<String>) -> String {
         let json = Json {
+            node_id,
             cluster: self.trust.as_ref().map(|trust| trust.cluster_name().to_owned()),
             endpoints: self.endpoints.clone(),
             ca: self.trust.as_ref().map(|trust| trust.authorities().to_owned()),

@@ -48,7 +48,7 @@ mod task;
 mod watch;
 mod watchdog;
 
-pub use access_file::{AccessFile, AccessFileError, AccessProblem};
+pub use access_file::{AccessFile, AccessFileError, AccessProblem, WORKER_IDENTITY_FILE};
 pub use ack_record::{AckRecord, RecordedOutcome};
 pub use artifact::{ArtifactHead, Upload};
 pub use backup::BackupTarget;

@@ -27,3 +27,9 @@ pub fn local_ip(endpoint: &str) -> io::Result<IpAddr> {
 pub fn local_ip_for_any(endpoints: &[String]) -> Option<IpAddr> {
     endpoints.iter().filter_map(|endpoint| local_ip(endpoint).ok()).min_by_key(IpAddr::is_loopback)
 }
+
+/// Returns the IP of the default route, if there is one.
+pub fn default_ip() -> Option<IpAddr> {
+    // An address for documentation (RFC 5737), so no other route leads there.
+    local_ip("203.0.113.1:9").ok()
+}

@@ -6,7 +6,7 @@ use std::path::Path;
 use raftgrid_config::{SettingsError, origin};
 use raftgrid_proto::v1::AccessRole;
 use raftgrid_worker::WorkerConfig;
-use raftgrid_worker_rpc::{AccessOptions, IDENTITY_FILE};
+use raftgrid_worker_rpc::{AccessOptions, WORKER_IDENTITY_FILE};
 
 use crate::access::ADMIN_FILE;
 use crate::addresses::local_address;
@@ -72,8 +72,9 @@ impl EmbeddedWorker {
             AnonymousRule::SameUser | AnonymousRule::Role(AccessRole::ROLE_ADMIN)
         );
         // A stored identity needs the file, too, because the port may have got or lost TLS since.
-        let joins =
-            !is_admin || config.task_user.is_some() || config.dir.join(IDENTITY_FILE).exists();
+        let joins = !is_admin
+            || config.task_user.is_some()
+            || config.dir.join(WORKER_IDENTITY_FILE).exists();
         let join = joins.then(|| replica.data_dir.join(ADMIN_FILE));
         let access = AccessOptions { endpoints, endpoints_given: true, node_id_given: true, join };
         let is_python_chosen = origin!(worker.python).is_given();

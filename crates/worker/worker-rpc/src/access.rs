@@ -5,7 +5,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
-use raftgrid_client::{AccessFile, AccessFileError, AccessProblem, ClientConfig};
+use raftgrid_client::{
+    AccessFile, AccessFileError, AccessProblem, ClientConfig, WORKER_IDENTITY_FILE,
+};
 use raftgrid_rpc::channel::is_loopback;
 use raftgrid_rpc::tls::Trust;
 use raftgrid_rpc::token::{Token, TokenKind};
@@ -15,9 +17,6 @@ use slog::{Logger, warn};
 
 use crate::discovery::Hints;
 use crate::error::RunError;
-
-/// In the worker's directory: an access file with the worker's token, and its `node_id`.
-pub const IDENTITY_FILE: &str = "identity.json";
 
 /// The settings from which `Access` is made.
 #[derive(Clone, Debug, Default)]
@@ -42,6 +41,8 @@ pub(crate) enum Invitation {
 pub struct Access {
     pub(crate) node_id: String,
     pub(crate) endpoints: Vec<String>,
+    /// Members that `endpoints` lacks.
+    further_replicas: Mutex<Vec<String>>,
     trust: Mutex<Option<Trust>>,
     /// The worker's token from an earlier start.
     pub(crate) stored: Option<Token>,
@@ -57,7 +58,7 @@ impl Access {
         options: &AccessOptions,
         logger: &Logger,
     ) -> Result<Self, RunError> {
-        let path = config.dir.join(IDENTITY_FILE);
+        let path = config.dir.join(WORKER_IDENTITY_FILE);
         let identity = path.exists().then(|| read_identity(&path)).transpose()?;
         let join = match options.join.as_deref().map(read_join).transpose() {
             Err(error) if identity.is_some() => {
@@ -97,6 +98,7 @@ impl Access {
         Ok(Self {
             node_id,
             endpoints,
+            further_replicas: Mutex::default(),
             trust: Mutex::new(trust),
             stored,
             invitation,
@@ -126,11 +128,29 @@ impl Access {
         ClientConfig { trust: self.trust.lock().clone(), ..ClientConfig::new(&self.endpoints) }
     }
 
-    /// Returns the content of an access file with this token. `current` replaces the endpoints.
-    pub(crate) fn file_with(&self, token: Token, current: Option<Vec<String>>) -> String {
-        let endpoints = current.unwrap_or_else(|| self.endpoints.clone());
+    /// Returns the endpoints of the start, and then the replicas that have joined since.
+    pub(crate) fn known_endpoints(&self) -> Vec<String> {
+        [self.endpoints.as_slice(), &self.further_replicas.lock()].concat()
+    }
+
+    /// Notes the client addresses of all members. Returns whether `known_endpoints` has changed.
+    pub(crate) fn learn(&self, members: &[String]) -> bool {
+        let further = members.iter().filter(|it| !self.endpoints.contains(it));
+        let further: Vec<String> = further.cloned().collect();
+        let is_valid = further.is_empty() || ClientConfig::new(&further).check_endpoints().is_ok();
+        let mut known = self.further_replicas.lock();
+        let is_new = is_valid && *known != further;
+        if is_new {
+            *known = further;
+        }
+        is_new
+    }
+
+    /// Returns an access file with this token. `current` replaces the endpoints.
+    pub(crate) fn file_with(&self, token: Token, current: Option<Vec<String>>) -> AccessFile {
+        let endpoints = current.unwrap_or_else(|| self.known_endpoints());
         let trust = self.trust.lock().clone();
-        AccessFile { endpoints, trust, token: Some(token), ..AccessFile::default() }.to_json()
+        AccessFile { endpoints, trust, token: Some(token), ..AccessFile::default() }
     }
 
     /// Takes over the authorities of the identity file, and returns them if they have changed. A
@@ -147,9 +167,8 @@ impl Access {
 
     /// Replaces the identity file durably.
     pub(crate) fn store(&self, path: &Path, token: &Token) -> io::Result<()> {
-        let mut json: Value = serde_json::from_str(&self.file_with(token.clone(), None))?;
-        json["node_id"] = Value::from(self.node_id.as_str());
-        raftgrid_os::durable::replace_private(path, format!("{json:#}\n").as_bytes())
+        let text = self.file_with(token.clone(), None).to_worker_identity(&self.node_id);
+        raftgrid_os::durable::replace_private(path, text.as_bytes())
     }
 }
 
@@ -215,7 +234,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let access = read(dir.path(), "old", &invited(dir.path(), "first:1")).expect("valid");
         access
-            .store(&dir.path().join(IDENTITY_FILE), &Token::generate(TokenKind::Worker))
+            .store(&dir.path().join(WORKER_IDENTITY_FILE), &Token::generate(TokenKind::Worker))
             .expect("writable");
         dir
     }

@@ -84,6 +84,9 @@ impl GrpcControlPlane {
     }
 
     fn learn(&self, response: &HeartbeatResponse) {
+        if let Some(enrolment) = &self.enrolment {
+            enrolment.learn(response.get_endpoints());
+        }
         let leader = response.get_leader_address();
         for client in [&self.calls, &self.transfers, &self.logs] {
             client.learn(response.get_endpoints());
@@ -108,7 +111,8 @@ impl GrpcControlPlane {
 
 impl ControlPlane for GrpcControlPlane {
     fn endpoints(&self) -> Option<Vec<String>> {
-        self.discovery.as_ref()?.current()
+        let discovered = self.discovery.as_ref().and_then(Discovery::current);
+        discovered.or_else(|| self.enrolment.as_ref().map(Enrolment::known_endpoints))
     }
 
     fn for_attempt(&self, lease: &LeaseId) -> Option<Arc<dyn ControlPlane>> {

@@ -67,7 +67,20 @@ impl Enrolment {
     }
 
     pub(crate) fn access_file(&self, lease: &LeaseId, endpoints: Option<Vec<String>>) -> String {
-        self.access.file_with(self.task_token(lease), endpoints)
+        self.access.file_with(self.task_token(lease), endpoints).to_json()
+    }
+
+    pub(crate) fn known_endpoints(&self) -> Vec<String> {
+        self.access.known_endpoints()
+    }
+
+    /// Stores the addresses of new replicas, so that the next start doesn't need the old ones.
+    pub(crate) fn learn(&self, members: &[String]) {
+        if self.access.learn(members)
+            && let Err(error) = self.access.store(&self.path, &self.token())
+        {
+            warn!(self.logger, "failed to store the addresses of new replicas"; "cause" => %error);
+        }
     }
 
     /// Returns the authorities in the identity file if they have changed.

@@ -7,7 +7,7 @@ use raftgrid_worker::ControlPlaneError;
 pub(crate) fn admission_error(error: ClientError) -> ControlPlaneError {
     match error {
         ClientError::Denied(why) => ControlPlaneError::Denied(format!(
-            "{why}; a worker needs --join with a file from `gridctl node invite`"
+            "{why}; a worker needs --join with a file from `gridctl node invite --out`"
         )),
         other => control_plane_error(other),
     }

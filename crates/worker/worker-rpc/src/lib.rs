@@ -28,10 +28,11 @@ mod spool;
 mod state_service;
 mod upload;
 
-pub use access::{Access, AccessOptions, IDENTITY_FILE};
+pub use access::{Access, AccessOptions};
 pub use discovery::Hints;
 pub use error::RunError;
 pub use parts::Parts;
+pub use raftgrid_client::WORKER_IDENTITY_FILE;
 pub use run::{DrainTriggers, Handle, check_worker, run_worker, run_worker_in};
 pub use service::TaskApiServer;
 pub use slice_port::SliceServer;

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use grpcio::Environment;
-use raftgrid_rpc::route::{local_ip, local_ip_for_any};
+use raftgrid_client::WORKER_IDENTITY_FILE;
+use raftgrid_rpc::route::{default_ip, local_ip_for_any};
 use raftgrid_worker::files::model_cache::Models;
 use raftgrid_worker::{
     ControlPlane, HostError, Monitor, Notices, TaskTable, Worker, WorkerConfig, WorkerDir,
@@ -15,7 +16,7 @@ use raftgrid_worker::{
 };
 use slog::{Logger, info, o};
 
-use crate::access::{Access, IDENTITY_FILE};
+use crate::access::Access;
 use crate::control_plane::GrpcControlPlane;
 use crate::discovery::Discovery;
 use crate::enrolment::Enrolment;
@@ -102,16 +103,12 @@ pub fn check_worker(config: &WorkerConfig) -> Result<(), RunError> {
     missing.map_or(Ok(()), |folder| Err(RunError::Mount(folder.clone())))
 }
 
-/// An address for documentation (RFC 5737). The default route leads there.
-const ANY_OTHER_MACHINE: &str = "203.0.113.1:9";
-
 /// Returns the IP that leads to the replicas. Behind a proxy there is none, and the host's name
 /// must do.
 fn own_address(endpoints: &[String]) -> String {
     let host_name = || rustix::system::uname().nodename().to_string_lossy().into_owned();
     // A replica on this machine, or a tunnel, says nothing about the way from other workers.
-    let outside =
-        |ip: IpAddr| if ip.is_loopback() { local_ip(ANY_OTHER_MACHINE).unwrap_or(ip) } else { ip };
+    let outside = |ip: IpAddr| if ip.is_loopback() { default_ip().unwrap_or(ip) } else { ip };
     local_ip_for_any(endpoints).map_or_else(host_name, |ip| outside(ip).to_string())
 }
 
@@ -142,7 +139,8 @@ pub fn run_worker_in(
     let io_error = |cause| HostError::Io { dir: config.dir.clone(), cause };
     let client_config = access.client_config();
     let discovery = access.hints.clone().map(|hints| Discovery::new(hints, env.clone()));
-    let enrolment = Enrolment::open(access, dir.join(IDENTITY_FILE), logger).map_err(io_error)?;
+    let enrolment =
+        Enrolment::open(access, dir.join(WORKER_IDENTITY_FILE), logger).map_err(io_error)?;
     let control_plane: Arc<dyn ControlPlane> =
         Arc::new(GrpcControlPlane::new(&client_config, enrolment, discovery, env)?);
     let table = TaskTable::new();
