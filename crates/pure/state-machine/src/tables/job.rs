@@ -16,7 +16,7 @@ impl JobTable {
     /// Writes the row with this command's position as its revision, and returns it.
     pub(crate) fn put(machine: &mut Machine<'_>, mut row: JobRow) -> JobRow {
         row.mut_job().revision = machine.position.get();
-        row.mut_job().status = phase_name(row.get_job().phase).to_lowercase();
+        row.mut_job().status = phase_name(row.get_job().phase).to_owned();
         update_retention(machine, &mut row);
         machine.put(Table::Job, keys::number(row.sequence), &row);
         row

@@ -312,7 +312,7 @@ fn a_job_fails_when_its_last_trainer_ends_early() {
     world.ok(report("digits/trainer-0", epoch, TaskStatus::COMPLETED, |_| ()));
     let job = world.job("digits");
     assert_eq!(job.phase, JobPhase::JOB_FAILED, "no trainer is left to make the first model");
-    assert!(job.reason.contains("was to make model 0"), "{}", job.reason);
+    assert!(job.reason.contains("before its first round"), "{}", job.reason);
 }
 
 #[test]

@@ -181,7 +181,7 @@ fn check_name_is_free(machine: &Machine<'_>, old: &TokenInfo) -> Result<(), Faul
     });
     if is_alive || machine.now_ms() < old.created_ms.saturating_add(JOIN_GRACE_MS) {
         let why = format!(
-            "another worker has the name {}; choose another --node-id, or run `gridctl token \
+            "another worker has the name {}; give this one another name, or run `gridctl token \
              revoke {}`",
             old.node_id, old.token_id
         );

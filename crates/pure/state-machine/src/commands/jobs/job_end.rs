@@ -1,7 +1,7 @@
 //! The ends of jobs. It also decides whether a job ends with one of its tasks.
 
 use raftgrid_proto::trainers::{MAIN_SHARD, Role};
-use raftgrid_proto::v1::{JobPhase, JobRow, Phase, RoundPhase, TaskRow, TaskStatus};
+use raftgrid_proto::v1::{JobPhase, JobRow, Phase, RoundPhase, Task, TaskRow, TaskStatus};
 use raftgrid_proto::{outputs, trainers};
 
 use super::job_phase::{JobEnd, is_halted, phase_name};
@@ -408,7 +408,7 @@ fn trainer_ended(
     };
     let reason =
         if !job.has_model && job_row.init_task == *id && (completed || job_row.open_tasks == 0) {
-            format!("{id}, which was to make model 0, {ended}")
+            lacks_first_model(task, completed)
         } else if job_row.open_tasks == 0 && !has_all_contributions(machine, &job_row)? {
             format!(
                 "no trainer is left after {} of {rounds} rounds; the last, {id}, {ended}",
@@ -433,4 +433,17 @@ fn trainer_ended(
     job_row.mut_job().reason = cut(&reason);
     JobTable::put(machine, job_row);
     Ok(None)
+}
+
+/// Says why a job fails whose trainer has ended without a first model.
+fn lacks_first_model(trainer: &Task, completed: bool) -> String {
+    let id = &trainer.task_id;
+    if completed {
+        format!(
+            "{id} ended before its first round: the script must use raftgrid.Run, or \
+             raftgrid.init() and job.init_model()"
+        )
+    } else {
+        format!("{id} failed before its first round: {}", trainer.failure_reason)
+    }
 }

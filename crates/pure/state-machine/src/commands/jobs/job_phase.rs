@@ -24,14 +24,14 @@ pub(crate) fn is_halted(job: &Job) -> bool {
 
 pub(crate) fn phase_name(phase: JobPhase) -> &'static str {
     match phase {
-        JobPhase::JOB_INIT => "INIT",
-        JobPhase::JOB_RUNNING => "RUNNING",
-        JobPhase::JOB_STORING => "STORING",
-        JobPhase::JOB_COMPLETED => "COMPLETED",
-        JobPhase::JOB_FAILED => "FAILED",
-        JobPhase::JOB_CANCELLED => "CANCELLED",
-        JobPhase::JOB_PAUSED => "PAUSED",
-        JobPhase::JOB_REJECTED => "REJECTED",
+        JobPhase::JOB_INIT => "init",
+        JobPhase::JOB_RUNNING => "running",
+        JobPhase::JOB_STORING => "storing",
+        JobPhase::JOB_COMPLETED => "completed",
+        JobPhase::JOB_FAILED => "failed",
+        JobPhase::JOB_CANCELLED => "cancelled",
+        JobPhase::JOB_PAUSED => "paused",
+        JobPhase::JOB_REJECTED => "rejected",
     }
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn require_running(phase: JobPhase, job_id: &str) -> Result<(), Fault
         | JobPhase::JOB_CANCELLED
         | JobPhase::JOB_PAUSED
         | JobPhase::JOB_REJECTED => {
-            Err(precondition(format!("job {job_id} is {}, and must be RUNNING", phase_name(phase))))
+            Err(precondition(format!("job {job_id} is {}, and must be running", phase_name(phase))))
         }
     }
 }

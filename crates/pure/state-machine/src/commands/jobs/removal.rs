@@ -8,7 +8,6 @@
 use raftgrid_proto::groups::{group_of, key_prefix};
 use raftgrid_proto::v1::{CommandReply, DeleteEnded, JobRow, RemoveJob, TaskRow};
 
-use super::job_phase::phase_name;
 use super::outputs;
 use crate::commands::artifacts::artifact_deletion::{CHECKPOINT_KIND, OUTPUT_KIND, end_reference};
 use crate::commands::artifacts::artifact_use;
@@ -31,7 +30,7 @@ pub(crate) fn remove_job(machine: &mut Machine<'_>, command: &RemoveJob) -> Hand
     let row = lookup::job(machine, &command.job_id)?;
     let job = row.get_job();
     if !job.phase.is_over() {
-        let why = format!("job {} is {}; cancel it first", job.job_id, phase_name(job.phase));
+        let why = format!("job {} has not ended", job.job_id);
         return Err(precondition(why));
     }
     if row.open_tasks > 0 {

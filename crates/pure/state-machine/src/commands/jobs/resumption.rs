@@ -76,11 +76,8 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
         forget_failures(&mut row);
     }
     if trains && (has_ended || has_changes) {
-        let event = format!(
-            "{} after {} rounds, and resumed",
-            phase_name(old.phase).to_lowercase(),
-            old.rounds_committed
-        );
+        let event =
+            format!("{} after {} rounds, and resumed", phase_name(old.phase), old.rounds_committed);
         lineage::add(row.mut_job(), event, old.get_spec());
     }
     let row = JobTable::put_and_count(machine, row)?;

@@ -19,10 +19,7 @@ fn open_task(machine: &Machine<'_>, task_id: &str) -> Result<TaskRow, Fault> {
     let row = lookup::task(machine, task_id)?;
     let task = row.get_task();
     if is_over(task) {
-        return Err(precondition(format!(
-            "task {task_id} has ended already: it is {:?}",
-            task.status
-        )));
+        return Err(precondition(format!("task {task_id} has ended already")));
     }
     if !task.train.is_empty() {
         return Err(precondition(format!(

@@ -28,10 +28,7 @@ pub(crate) fn cancel(machine: &mut Machine<'_>, command: &CancelTask) -> Handled
         if task.phase == Phase::PHASE_CANCELLED || row.timed_out {
             return Ok(CommandReply { id: task_id.clone(), ..machine.existing(task.revision) });
         }
-        return Err(precondition(format!(
-            "task {task_id} has ended already: it is {:?}",
-            task.status
-        )));
+        return Err(precondition(format!("task {task_id} has ended already")));
     }
     let cancelling =
         task.phase == Phase::PHASE_STOPPING && row.stop_for == StopFor::STOP_FOR_CANCEL;
@@ -67,9 +64,7 @@ pub(crate) fn retry(machine: &mut Machine<'_>, command: &RetryTask) -> Handled {
             ))),
         },
         TaskStatus::FAILED => retry_failed(machine, task_id),
-        status => Err(precondition(format!(
-            "task {task_id} is {status:?}; only a task that failed can be retried"
-        ))),
+        _ => Err(precondition(format!("task {task_id} has not failed, so it can't be retried"))),
     }
 }
 

@@ -151,7 +151,7 @@ fn commit_first(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: J
     let phase = job_row.get_job().phase;
     if phase != JobPhase::JOB_INIT {
         return Err(precondition(format!(
-            "job {} is {}, and its first model is needed only in INIT",
+            "job {} is {}, and its first model is needed only at its start",
             command.job_id,
             phase_name(phase)
         )));
