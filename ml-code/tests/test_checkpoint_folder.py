@@ -48,7 +48,7 @@ class Puppets:
         script = self.folder / "code/puppet.py"
         script.parent.mkdir(exist_ok=True)
         shutil.copy(Path(__file__).with_name("puppet.py"), script)
-        job = ["--id", self.name, "--gang", gang, "--retries", 5, "--checkpoints", path, *flags]
+        job = ["--id", self.name, "--gang", gang, "--max-retries", 5, "--checkpoints", path, *flags]
         program = ["--", "python", script, self.folder]
         return self.grid.run("task", "run", "--detach", *job, *program, check=check)
 
@@ -362,7 +362,7 @@ def test_a_worker_that_is_root_reads_and_writes_as_the_task_s_user(cluster, publ
     worker(grid, "root", *own, folder=public_folder, has_python=False)
 
     def run(name, path, line):
-        flags = ["--id", name, "--retries", 1, "--checkpoints", path, "--checkpoint-marker", "*"]
+        flags = ["--id", name, "--max-retries", 1, "--checkpoints", path, "--checkpoint-marker", "*"]
         return grid.run("task", "run", *flags, "--", "sh", "-c", line, check=False)
 
     line = "cat out/a && echo 2 >out/a || { mkdir out; echo 1 >out/a; exit 1; }"

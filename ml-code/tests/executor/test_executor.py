@@ -95,7 +95,7 @@ def test_each_call_has_its_resources_and_its_folder(local):
     Path("answer.txt").write_text("42")
     with raftgrid.Executor() as executor:
         assert (
-            executor.options(cpu=1, env={"A": "b"}).submit(lambda: os.environ["A"]).result() == "b"
+            executor.options(cpus=1, env={"A": "b"}).submit(lambda: os.environ["A"]).result() == "b"
         )
         assert executor.submit(lambda: os.environ.get("A")).result() is None
         with pytest.raises(raftgrid.WorkerFailed, match="unknown field `gpu`"):
@@ -202,7 +202,7 @@ def test_a_call_never_gets_the_stored_result_of_another_one(local, caplog):
         raftgrid.Executor("rates") as executor,
         pytest.raises(ValueError, match="a key for each call"),
     ):
-        executor.options(key="all").options(cpu=0).map(abs, [1, 2])
+        executor.options(key="all").options(cpus=0).map(abs, [1, 2])
     settings = Path("settings.yaml")
     settings.write_text("old")
     with raftgrid.Executor("rates", folder=".") as executor:

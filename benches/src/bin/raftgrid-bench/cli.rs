@@ -123,7 +123,7 @@ pub(crate) struct Rounds {
     )]
     pub(crate) time: Duration,
     /// Size of the data of a task, and of a value
-    #[structopt(long, default_value = "256", value_name = "SIZE", parse(try_from_str = bytes))]
+    #[structopt(long, default_value = "256B", value_name = "SIZE", parse(try_from_str = bytes))]
     pub(crate) bytes: usize,
     /// Spread the connections over all servers, instead of calling the leader
     #[structopt(long)]

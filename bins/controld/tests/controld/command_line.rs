@@ -99,7 +99,7 @@ fn both_daemons_write_json_logs_and_rotate_them() {
     workerd.args(["--endpoints", &cluster.replicas[0].client, "--dir"]).arg(folder.join("worker"));
     let mut running = Vec::new();
     for (name, mut command) in [("controld", cluster.command(0)), ("workerd", workerd)] {
-        command.args(["--log-format", "json", "--log-level", "info", "--log-max-size", "1"]);
+        command.args(["--log-format", "json", "--log-level", "info", "--log-max-size", "1B"]);
         command.arg("--log").arg(folder.join(format!("{name}.jsonl")));
         running.push(spawn(&mut command, &folder.join(format!("{name}.out"))));
         let rotated = folder.join(format!("{name}.jsonl.1"));

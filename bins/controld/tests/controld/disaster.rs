@@ -49,7 +49,7 @@ fn submit(cluster: &Cluster, id: &str) {
         "task",
         "run",
         "-d",
-        "--retries",
+        "--max-retries",
         "3",
         "--type",
         "command",

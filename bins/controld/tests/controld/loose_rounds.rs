@@ -82,7 +82,7 @@ fn a_missing_shard_is_left_out_at_the_deadline() {
         "--round-deadline",
         "700ms",
     ];
-    let rules = [&rules[..], &["--extensions", "1000"]].concat();
+    let rules = [&rules[..], &["--extensions-max", "1000"]].concat();
     train(&cluster, "short", "patient.py", &rules, &[text(&answer_file), "3"]);
     let audit = wait_and_audit(&cluster, "short");
     assert_eq!(
@@ -103,7 +103,7 @@ fn a_paused_job_keeps_its_trainers_and_continues_when_resumed() {
     let cluster = with_workers(2);
     let answers = cluster.dir.path().join("answers");
     let rules =
-        ["--trainers", "2", "--rounds", "3", "--round-deadline", "500ms", "--extensions", "1"];
+        ["--trainers", "2", "--rounds", "3", "--round-deadline", "500ms", "--extensions-max", "1"];
     train(&cluster, "paused", "patient.py", &rules, &[text(&answers), "2"]);
     let paused = wait_for("the pause", || {
         let job = json(&cluster, &["job", "describe", "paused"]);

@@ -15,7 +15,7 @@ const MIB: usize = 1024 * 1024;
 /// Size of an artifact that is uploaded in several parts.
 const LARGE: usize = 3 * 8 * MIB + 4_321;
 /// Rate limit in bytes per second, low enough to kill a leader during an upload.
-const SLOW: &str = "4194304";
+const SLOW: &str = "4MiB";
 /// Most attempts to kill a leader during an upload, since one may be killed too late.
 const KILLS_MAX: u64 = 5;
 

@@ -131,7 +131,7 @@ fn an_upload_beyond_a_storage_limit_is_refused_until_something_is_deleted() {
 
 /// Returns a replica with 4 MB for artifacts, and a worker.
 fn with_little_space() -> Cluster {
-    let mut cluster = Cluster::start_steady(1, &["--artifacts-bytes-max", "4000000"]);
+    let mut cluster = Cluster::start_steady(1, &["--artifacts-bytes-max", "4MB"]);
     cluster.start_worker("w1");
     wait_for("the replica has reported its limit", || {
         let list = json(&cluster, &["artifact", "ls", "--usage"]);

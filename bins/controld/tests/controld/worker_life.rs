@@ -33,7 +33,7 @@ fn submit(cluster: &Cluster, id: &str, line: &str) {
         "task",
         "run",
         "-d",
-        "--retries",
+        "--max-retries",
         "3",
         "--type",
         "command",

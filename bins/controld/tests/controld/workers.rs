@@ -151,7 +151,7 @@ fn a_missing_program_fails_its_task_after_a_limited_number_of_attempts() {
     let (code, _, errors) = cluster.gridctl(&[
         "task",
         "run",
-        "--retries",
+        "--max-retries",
         "3",
         "--type",
         "command",

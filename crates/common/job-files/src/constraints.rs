@@ -40,7 +40,9 @@ pub fn constraint(place: &str, text: &str) -> Result<Constraint> {
         constraint.operator = Operator::OP_IN;
         constraint.values = value.split('|').map(|value| value.trim().to_owned()).collect();
     } else if key.ends_with("_bytes") && !value.is_empty() {
-        constraint.value = size::parse(value).map_err(|_| wrong("has no valid size"))?.to_string();
+        // The name of the attribute has the unit of a plain number.
+        let bytes = value.parse().or_else(|_| size::parse(value));
+        constraint.value = bytes.map_err(|_| wrong("has no valid size"))?.to_string();
     } else {
         constraint.value = value.to_owned();
     }

@@ -381,12 +381,13 @@ fn task_spec(task: keys::Task, scripts: &mut Scripts<'_>) -> Result<TaskSpec> {
         None => {}
     }
     let resources = spec.mut_resources();
-    resources.cpu_milli = task.cpu.0;
+    resources.cpu_milli = task.cpus.0;
     resources.memory_bytes = task.memory.0;
     resources.gpus = task.gpus;
     resources.slots = task.slots;
-    if let Some(limit) = task.memory_limit {
-        spec.mut_limits().memory_bytes = limit.0;
+    let memory_limit = task.memory_limit.unwrap_or(task.memory).0;
+    if memory_limit > 0 {
+        spec.mut_limits().memory_bytes = memory_limit;
     }
     let of_table = task.constraints.iter().map(|(key, value)| constraints::of_table(key, &value.0));
     let required = task.require.iter().map(|text| constraints::constraint("require", text));

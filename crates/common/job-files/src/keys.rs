@@ -33,7 +33,7 @@ pub(crate) struct File {
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Task {
-    pub(crate) cpu: Cores,
+    pub(crate) cpus: Cores,
     pub(crate) memory: Bytes,
     pub(crate) memory_limit: Option<Bytes>,
     pub(crate) gpus: u32,
@@ -328,7 +328,7 @@ impl<'de> Deserialize<'de> for Milliseconds {
     }
 }
 
-/// A size: text such as `"512MiB"`, or a number of bytes.
+/// A size: text such as `"512MiB"`.
 #[derive(Debug, Default)]
 pub(crate) struct Bytes(pub(crate) u64);
 

@@ -9,6 +9,7 @@ use crate::files::Files;
 
 /// The lock file of uv.
 pub const LOCK: &str = "uv.lock";
+const LIST: &str = "requirements.txt";
 const PYPROJECT: &str = "pyproject.toml";
 /// Dependencies that are compared with the lock. Each one is searched in all of its entries.
 const DEPENDENCIES_CHECKED_MAX: usize = 1_000;
@@ -20,6 +21,10 @@ pub fn is_project_file(path: &Path) -> bool {
 
 /// Returns the name of the file that tasks use if they name no packages.
 pub fn find(files: &dyn Files, folder: &Path) -> Option<&'static str> {
+    find_project(files, folder).or_else(|| files.read(&folder.join(LIST)).map(|_| LIST))
+}
+
+fn find_project(files: &dyn Files, folder: &Path) -> Option<&'static str> {
     let pyproject: Table = files.read(&folder.join(PYPROJECT))?.parse().ok()?;
     if files.read(&folder.join(LOCK)).is_some() {
         return Some(LOCK);

@@ -14,7 +14,7 @@ from .._generated import job_pb2
 from ..errors import Refused
 from ._connection import JOBS, Connection
 
-_PROJECT_FILES = ("pyproject.toml", "uv.lock")
+_PROJECT_FILES = ("pyproject.toml", "uv.lock", "requirements.txt")
 """A replica gets no other file that it asks for."""
 
 

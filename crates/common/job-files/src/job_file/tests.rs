@@ -87,7 +87,7 @@ fn a_file_says_all_that_a_task_has() {
         env = { A = "1", B = 2 }
         stdin = "text"
         [task]
-        cpu = 1.5
+        cpus = 1.5
         memory = "2GiB"
         gpus = 1
         slots = 2
@@ -192,10 +192,10 @@ fn each_mistake_is_one_line_that_names_its_place() {
         ),
         (format!("{command}task.gpus = -1\n"), "integer `-1`, expected u32 in `task.gpus`"),
         (
-            format!("{command}task.cpu = -0.5\n"),
-            "expected a number of cores, found -0.5 in `task.cpu`",
+            format!("{command}task.cpus = -0.5\n"),
+            "expected a number of cores, found -0.5 in `task.cpus`",
         ),
-        (format!("{command}task.cpu = nan\n"), "found NaN in `task.cpu`"),
+        (format!("{command}task.cpus = nan\n"), "found NaN in `task.cpus`"),
         (
             format!("{command}task.memory = \"-1GiB\"\n"),
             "invalid size \"-1GiB\" (example: 512MiB) in `task.memory`",
@@ -301,7 +301,7 @@ fn the_project_file_of_the_folder_counts_unless_the_task_says_otherwise() {
     write("pyproject.toml", "project.dependencies = ['numpy']");
     assert_eq!(file_of(""), "pyproject.toml");
     write("uv.lock", "");
-    assert_eq!(file_of("task.cpu = 1"), "uv.lock");
+    assert_eq!(file_of("task.cpus = 1"), "uv.lock");
     assert_eq!(file_of("task.requirements = 'mine.txt'"), "mine.txt");
     for more in ["task.requirements = []", "task.requirements = ['numpy']", "task.image = 'debian'"]
     {

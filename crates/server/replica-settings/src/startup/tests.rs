@@ -141,8 +141,8 @@ fn each_wrong_setting_is_named_with_its_value() {
             vec![("node_id", "1"), ("data_dir", "/d"), ("peers", "1=a:1/a:2,1=b:1/b:2")],
             "its own number",
         ),
-        (valid_with(("mirror.bytes_per_second", "10")), "the slowest rate is"),
-        (valid_with(("raft.snapshot_bytes_per_second", "10")), "the slowest rate is"),
+        (valid_with(("mirror.bytes_per_second", "10B")), "the slowest rate is"),
+        (valid_with(("raft.snapshot_bytes_per_second", "10B")), "the slowest rate is"),
     ] {
         let error = configured(&flags).unwrap_err();
         assert!(error.contains(expected), "{flags:?}: {error}");

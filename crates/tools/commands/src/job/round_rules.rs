@@ -20,7 +20,7 @@ pub struct RoundRules {
     pub round_deadline: Option<Duration>,
     /// Further deadlines for a round with too few gradients [default: 0]
     #[structopt(long, value_name = "N")]
-    pub extensions: Option<u32>,
+    pub extensions_max: Option<u32>,
     /// What follows the last extension [default: pause]
     #[structopt(long, possible_values = &["pause", "fail"], value_name = "ACTION")]
     pub on_shortfall: Option<String>,
@@ -42,7 +42,7 @@ pub(crate) fn put_rules(rules: &RoundRules, quorum: u32, train: &mut TrainSpec) 
     let goes_on_without_trainers = train.elastic || !train.sites.is_empty();
     let needs_deadline = [
         ("--min-contributions", rules.min_contributions.is_some() && !goes_on_without_trainers),
-        ("--extensions", rules.extensions.is_some()),
+        ("--extensions-max", rules.extensions_max.is_some()),
         ("--on-shortfall", rules.on_shortfall.is_some()),
     ];
     if let Some((flag, _)) = needs_deadline.iter().find(|(_, given)| *given && deadline_ms == 0) {
@@ -50,7 +50,7 @@ pub(crate) fn put_rules(rules: &RoundRules, quorum: u32, train: &mut TrainSpec) 
     }
     train.set_min_contributions(rules.min_contributions.unwrap_or(0));
     train.set_round_deadline_ms(deadline_ms);
-    train.set_extensions_max(rules.extensions.unwrap_or(0));
+    train.set_extensions_max(rules.extensions_max.unwrap_or(0));
     train.set_on_shortfall(rules.on_shortfall.clone().unwrap_or_default());
     Ok(())
 }
@@ -92,7 +92,7 @@ mod tests {
         let rules = RoundRules {
             min_contributions: Some(3),
             round_deadline: Some(Duration::from_millis(1_500)),
-            extensions: Some(2),
+            extensions_max: Some(2),
             ..RoundRules::default()
         };
         put_rules(&rules, 4, &mut train).expect("good rules");

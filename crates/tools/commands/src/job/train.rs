@@ -89,7 +89,7 @@ pub struct Train {
     pub inputs: Vec<String>,
     /// How often to run a trainer again if it fails without progress [default: 3]
     #[structopt(long, value_name = "N")]
-    pub retries: Option<u32>,
+    pub max_retries: Option<u32>,
     #[structopt(flatten)]
     pub task: SpecFlags,
     /// Set a key of a job file, such as train.config.lr=0.1 or task.env.A=b; repeatable
@@ -262,7 +262,7 @@ fn job_file(args: &Train) -> Result<JobFile> {
         put_rules(&args.rules, args.quorum.unwrap_or(args.shards), train)?;
     }
     let mut task = args.task.put(spec.take_task(), Some(folder))?;
-    if let Some(retries) = args.retries {
+    if let Some(retries) = args.max_retries {
         task.max_retries = retries;
         task.retries_given = true;
     }
@@ -282,7 +282,7 @@ mod tests {
     #[test]
     fn trainers_get_the_flags_of_a_task_and_the_keys_of_a_job_file() {
         let line = "train src/lib.rs --name a --shards 2 --trainers 2 --rounds 3 --gpus 1 \
-                    --require zone=a --retries 0 --input data.bin=tokens --set task.cpu=2 --set \
+                    --require zone=a --max-retries 0 --input data.bin=tokens --set task.cpus=2 --set \
                     train.config.lr=0.5 -- --fast";
         let args = Train::from_iter_safe(line.split_whitespace()).expect("it is well formed");
         let spec = job_file(&args).expect("it is complete").spec;

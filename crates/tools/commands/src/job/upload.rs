@@ -78,7 +78,6 @@ fn describe(bundle: &Bundle, folder: &Path, task: &TaskSpec, output: Output) {
     } else {
         ", without credentials, generated and ignored files"
     };
-    let has_list = folder.join("requirements.txt").is_file();
     let folder = folder.display();
     let ignored = named(bundle.ignored.clone());
     output.note(format_args!(
@@ -87,16 +86,6 @@ fn describe(bundle: &Bundle, folder: &Path, task: &TaskSpec, output: Output) {
     ));
     if !task.requirements_file.is_empty() {
         output.note(format_args!("they get the packages of its {}", task.requirements_file));
-    }
-    if task.requirements.is_empty()
-        && task.requirements_file.is_empty()
-        && task.image.is_empty()
-        && has_list
-    {
-        output.note(
-            "they use the packages of the worker; for those of the folder: \
-                     --requirements requirements.txt",
-        );
     }
     for path in &bundle.left_out {
         output

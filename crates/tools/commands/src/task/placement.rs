@@ -26,7 +26,7 @@ pub struct Placement {
     pub prefer: Vec<String>,
     /// Spread tasks with equal labels over this attribute of nodes, such as region
     #[structopt(long, value_name = "ATTRIBUTE")]
-    pub spread: Option<String>,
+    pub spread_over: Option<String>,
     /// Label of the task; repeatable
     #[structopt(long, value_name = "KEY=VALUE", number_of_values = 1)]
     pub label: Vec<String>,
@@ -43,7 +43,7 @@ impl Placement {
     pub(crate) fn put(&self, mut spec: TaskSpec) -> Result<TaskSpec> {
         spec.queue = self.queue.clone().unwrap_or(spec.queue);
         spec.priority = self.priority.unwrap_or(spec.priority);
-        spec.spread_over = self.spread.clone().unwrap_or(spec.spread_over);
+        spec.spread_over = self.spread_over.clone().unwrap_or(spec.spread_over);
         spec.preemptible |= self.preemptible;
         self.resources.put(&mut spec);
         for text in &self.require {

@@ -10,10 +10,10 @@ const CORES_MAX: f64 = 1e6;
 // Flattened into commands; see `Global`.
 #[derive(Clone, Debug, Default, StructOpt)]
 pub struct Resources {
-    /// Cores, such as 0.5
+    /// Cores to reserve, such as 0.5
     #[structopt(long = "cpus", value_name = "CORES", parse(try_from_str = cpu_milli))]
     pub cpu_milli: Option<u64>,
-    /// Memory, such as 512MiB
+    /// Memory to reserve, such as 512MiB; no more may be used
     #[structopt(
         long,
         overrides_with = "memory",
@@ -21,7 +21,7 @@ pub struct Resources {
         parse(try_from_str = size::parse)
     )]
     pub memory: Option<u64>,
-    /// GPUs
+    /// GPUs to reserve
     #[structopt(long, value_name = "N")]
     pub gpus: Option<u32>,
     /// Slots; a node runs as many tasks at once as it has slots

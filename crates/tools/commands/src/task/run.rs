@@ -43,7 +43,7 @@ pub struct Run {
     pub checkpoints: CheckpointFlags,
     /// How often to run the task again if it fails
     #[structopt(long, default_value = "0", value_name = "N")]
-    pub retries: u32,
+    pub max_retries: u32,
     /// Put an artifact or ./PATH into the folder RAFTGRID_INPUTS; repeatable
     #[structopt(long = "input", value_name = "FILE=ARTIFACT", number_of_values = 1)]
     pub inputs: Vec<String>,
@@ -118,7 +118,7 @@ impl Run {
         let folder = script.map(folder_of);
         let (task_type, task_data) = self.type_and_data(script)?;
         let task = TaskSpec {
-            max_retries: self.retries,
+            max_retries: self.max_retries,
             retries_given: true,
             requirements_file: folder
                 .and_then(|folder| requirements::find(&LocalFiles, folder))

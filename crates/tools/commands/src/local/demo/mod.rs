@@ -176,7 +176,7 @@ fn training(script: &Path, rounds: u64, name: &str, workers: u32) -> Train {
         processes: None,
         sites: Vec::new(),
         inputs: Vec::new(),
-        retries: None,
+        max_retries: None,
         task: Default::default(),
         settings: Vec::new(),
         watch: true,
