@@ -26,7 +26,7 @@ def install_chart() -> None:
         kubectl create secret generic raftgrid-replicas --from-file certs
         helm install {CHART} --set image={IMAGE} {SMALL}
         {IN_POD} user add me --role admin >me.json
-        {IN_POD} node invite --uses 1000 --ttl 90d >join.json
+        {IN_POD} node invite --uses 1000 --ttl 90d --out - >join.json
         kubectl create secret generic raftgrid-join --from-file join.json
         helm upgrade {CHART} --reuse-values --set workers.count=1 \
             --set 'workers.args={{--label=kind=pod}}'
@@ -81,7 +81,7 @@ def schedulers(image: Path) -> None:
 
     train("calm", "--trainers 1 --require kind=plain")
     calm = model_of("calm")
-    train("across", "--trainers 3 --retries 0 -- --wait go")
+    train("across", "--trainers 3 --max-retries 0 -- --wait go")
     wait_for(
         "each worker trains",
         lambda: [node["active_tasks"] for node in workers().values()] == [1, 1, 1],

@@ -46,8 +46,11 @@ pub(crate) fn peer_rule(config: &StartupConfig) -> Result<Option<SameUser>> {
         .transpose()
 }
 
-/// Warns about `--insecure`, and shows it in the metrics.
+/// Warns about `--insecure`. The metrics show it, and whether there is a key for secrets.
 pub(crate) fn report(config: &StartupConfig, logger: &Logger) {
+    let help = "1 if the replica has a key for secrets";
+    let has_key = config.driver.metrics.gauge("raftgrid_secrets_key_state", help, &[]);
+    has_key.set(f64::from(u8::from(config.secrets_key_file.is_some())));
     let help = "1 if the replica runs with --insecure";
     config
         .driver

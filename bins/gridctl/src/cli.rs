@@ -9,6 +9,7 @@ use structopt::StructOpt;
 use structopt::clap::AppSettings;
 
 use crate::completions::{self, Completions};
+use crate::help;
 use raftgrid_commands::access::group::{self, Group};
 use raftgrid_commands::access::issue::{self, User};
 use raftgrid_commands::access::login::{self, Login};
@@ -19,17 +20,25 @@ use raftgrid_commands::cluster::member::{self, Member};
 use raftgrid_commands::cluster::node::{self, Node};
 use raftgrid_commands::cluster::{self, Cluster};
 use raftgrid_commands::context::Context;
+use raftgrid_commands::daily::cancel::{self, Cancel};
+use raftgrid_commands::daily::dashboard::{self, Dashboard};
+use raftgrid_commands::daily::logs::{self, Logs};
+use raftgrid_commands::daily::status::{self, Status};
 use raftgrid_commands::data::artifact::{self, Artifact};
 use raftgrid_commands::data::kv::{self, Kv};
 use raftgrid_commands::data::secret::{self, Secret};
 use raftgrid_commands::global_options::Global;
 use raftgrid_commands::job::flower::{self, Flower};
+use raftgrid_commands::job::list::Ls;
 use raftgrid_commands::job::schedule::{self, Schedule};
 use raftgrid_commands::job::torchrun::{self, Torchrun};
 use raftgrid_commands::job::train::{self, Train};
 use raftgrid_commands::job::{self, Job};
 use raftgrid_commands::local::demo::{self, Demo};
 use raftgrid_commands::local::dev::{self, Dev};
+use raftgrid_commands::machine::down;
+use raftgrid_commands::machine::join::{self, Join};
+use raftgrid_commands::machine::up::{self, Up};
 use raftgrid_commands::task::queue::{self, Queue};
 use raftgrid_commands::task::{self, Task};
 
@@ -50,46 +59,69 @@ pub(crate) struct Cli {
 #[derive(Debug, StructOpt)]
 #[allow(clippy::large_enum_variant, reason = "a process has one command")]
 pub(crate) enum Command {
-    /// A cluster of processes on this machine: up, status, kill, restart, down
-    #[structopt(setting = AppSettings::SubcommandRequired)]
-    Dev(Dev),
     /// Train a model: upload a script with its folder and run it in rounds
     Train(Train),
     /// Run a script for torchrun as it is; its checkpoints outlive its machines
     Torchrun(Torchrun),
-    /// Flower apps, as they are: run
+    /// Show the replicas, nodes and jobs, or one job
+    Status(Status),
+    /// Follow the output of a job
+    Logs(Logs),
+    /// List jobs, the newest first
+    Ls(Ls),
+    /// End jobs
+    Cancel(Cancel),
+    /// Open the web dashboard
+    Dashboard(Dashboard),
+    /// Start a secured cluster on this machine, or start this machine again
+    Up(Up),
+    /// Add this machine to a cluster, with the line that it has printed
+    Join(Join),
+    /// Stop what up or join has started, and keep the data
+    Down,
+    /// A cluster for experiments on this machine: up, status, kill, restart, down
     #[structopt(setting = AppSettings::SubcommandRequired)]
-    Flower(Flower),
+    Dev(Dev),
+    /// Train a model three times, once while processes are killed, and compare the results
+    Demo(Demo),
     /// Jobs: submit, ls, describe, logs, wait, cancel, …
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Job(Job),
     /// Tasks: run, ls, describe, logs, cancel, …
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Task(Task),
-    /// Worker machines: ls, describe, drain, cordon, uncordon, invite
+    /// Flower apps, as they are: run
     #[structopt(setting = AppSettings::SubcommandRequired)]
-    Node(Node),
+    Flower(Flower),
     /// Jobs that start at times of a cron expression: ls, describe, pause, trigger, …
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Schedule(Schedule),
-    /// Queues of tasks, with weights and quotas: put, ls, describe, rm
-    #[structopt(setting = AppSettings::SubcommandRequired)]
-    Queue(Queue),
-    /// Replicated keys and values: put, get, watch, ls, rm
-    #[structopt(setting = AppSettings::SubcommandRequired)]
-    Kv(Kv),
     /// Stored files, such as models: push, get, tag, ls, describe, rm, verify
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Artifact(Artifact),
     /// Tokens and passwords that only tasks get: put, ls, rm
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Secret(Secret),
-    /// Replicas of the control plane: ls, add, promote, demote, rm, replace
+    /// Replicated keys and values: put, get, watch, ls, rm
+    #[structopt(setting = AppSettings::SubcommandRequired)]
+    Kv(Kv),
+    /// Worker machines: ls, describe, drain, cordon, uncordon, invite
+    #[structopt(setting = AppSettings::SubcommandRequired)]
+    Node(Node),
+    /// Replicas of the control plane: ls, invite, rm, replace, …
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Member(Member),
     /// The control plane as a whole: status, doctor, leader, backup, restore, …
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Cluster(Cluster),
+    /// Queues of tasks, with weights and quotas: put, ls, describe, rm
+    #[structopt(setting = AppSettings::SubcommandRequired)]
+    Queue(Queue),
+    /// Show the processor and GPU hours of each group
+    Usage(Usage),
+    /// Tools for developers and for repairs: stats, verify-leader, barrier, set-time
+    #[structopt(setting = AppSettings::SubcommandRequired)]
+    Debug(DebugCommand),
     /// Check an access file, and use it for all later commands
     Login(Login),
     /// Forget the access file of gridctl login
@@ -99,21 +131,14 @@ pub(crate) enum Command {
     /// Users of the cluster: add
     #[structopt(setting = AppSettings::SubcommandRequired)]
     User(User),
-    /// Tokens of users and workers, and invitations: ls, revoke
-    #[structopt(setting = AppSettings::SubcommandRequired)]
-    Token(Token),
     /// Groups of users, with their quotas: ls, quota
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Group(Group),
-    /// Show the processor and GPU hours of each group
-    Usage(Usage),
-    /// Tools for developers and for repairs: stats, verify-leader, barrier, set-time
+    /// Tokens of users and workers, and invitations: ls, revoke
     #[structopt(setting = AppSettings::SubcommandRequired)]
-    Debug(DebugCommand),
+    Token(Token),
     /// Print a completion script, for example: source <(gridctl completions bash)
     Completions(Completions),
-    /// Train a model three times, once while processes are killed, and compare the results
-    Demo(Demo),
     /// Print the words that can come next, for the scripts of gridctl completions
     #[structopt(name = "__complete", setting = AppSettings::Hidden)]
     Complete {
@@ -164,6 +189,9 @@ impl Command {
             Self::Artifact(command) => {
                 about("gridctl artifact ls", "gridctl artifact describe", command.object())
             }
+            Self::Status(_) | Self::Logs(_) | Self::Cancel(_) | Self::Dashboard(_) => {
+                ("gridctl ls", "gridctl ls".to_owned())
+            }
             Self::Secret(_) => ("gridctl secret ls", String::new()),
             Self::Member(_) | Self::Cluster(_) | Self::Debug(_) => {
                 ("gridctl member ls", "gridctl cluster status".to_owned())
@@ -175,6 +203,14 @@ impl Command {
 
     fn dispatch(self, context: &Context) -> Result<()> {
         match self {
+            Self::Status(args) => status::run(context, args),
+            Self::Logs(args) => logs::run(context, args),
+            Self::Ls(args) => job::run(context, Job::Ls(args)),
+            Self::Cancel(args) => cancel::run(context, args),
+            Self::Dashboard(args) => dashboard::run(context, &args),
+            Self::Up(args) => up::run(context, &args),
+            Self::Join(args) => join::run(context, &args),
+            Self::Down => down::run(context),
             Self::Dev(command) => dev::run(context, command),
             Self::Train(args) => train::run(context, &args),
             Self::Torchrun(args) => torchrun::run(context, &args),
@@ -206,7 +242,11 @@ impl Command {
 
 /// Reads the command line. `words` begins with the name of the program.
 pub(crate) fn parse(words: &[String]) -> Result<Parsed<Cli>> {
-    usage::parse("gridctl", words).map_err(|error| Failure::usage(error.cause, error.hint))
+    match usage::parse("gridctl", words) {
+        Ok(Parsed::Text(text)) => Ok(Parsed::Text(help::grouped(&Cli::clap(), text))),
+        Ok(command) => Ok(command),
+        Err(error) => Err(Failure::usage(error.cause, error.hint)),
+    }
 }
 
 #[cfg(test)]

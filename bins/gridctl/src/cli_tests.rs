@@ -204,3 +204,18 @@ fn the_hint_after_a_refusal_names_the_object() {
         );
     }
 }
+
+/// A key of a list is the plural of its repeatable flag.
+#[test]
+fn each_flag_of_a_training_has_the_name_of_its_key_in_a_job_file() {
+    let keys = include_str!("../../../docs/reference/job-files.md");
+    let only_flags = ["set", "watch", "fail-fast"];
+    let app = Cli::clap();
+    let train = app.p.subcommands.iter().find(|it| it.p.meta.name == "train").expect("it exists");
+    for name in names(train) {
+        let Some(flag) = name.strip_prefix("--") else { continue };
+        let key = flag.replace('-', "_");
+        let is_key = keys.contains(&format!("`{key}`")) || keys.contains(&format!("`{key}s`"));
+        assert!(is_key || only_flags.contains(&flag), "no key of a job file is named as --{flag}");
+    }
+}

@@ -5,6 +5,7 @@
 
 mod cli;
 mod completions;
+mod help;
 #[cfg(test)]
 mod reference;
 

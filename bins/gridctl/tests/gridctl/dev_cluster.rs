@@ -53,7 +53,7 @@ fn a_dev_cluster_survives_the_kill_of_its_leader_and_goes_down_without_a_trace()
 
     // `dev down` must also end the tasks of workers, even if the worker was killed.
     let sleep =
-        "task run -d --retries 3 --type command --data {\"argv\":[\"sleep\",\"1000\"]} --id";
+        "task run -d --max-retries 3 --type command --data {\"argv\":[\"sleep\",\"1000\"]} --id";
     dev.json(&format!("{sleep} first"));
     wait_for("the first task runs", || dev.json("task describe first")["status"] == "running");
     dev.json("dev kill worker-1");
@@ -74,7 +74,7 @@ fn a_running_task_is_suspended_and_resumed_and_its_process_ends_in_between() {
     dev.json("dev up --replicas 1 --workers 1 --detach");
     let idle = dev.processes().len();
     dev.json(
-        "task run -d --retries 3 --type command --data {\"argv\":[\"sleep\",\"1000\"]} --id long",
+        "task run -d --max-retries 3 --type command --data {\"argv\":[\"sleep\",\"1000\"]} --id long",
     );
     wait_for("the task runs", || {
         dev.json("task describe long")["status"] == "running" && dev.processes().len() > idle

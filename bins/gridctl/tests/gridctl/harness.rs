@@ -115,6 +115,7 @@ impl Dev {
             .env_remove("RAFTGRID_ENDPOINTS")
             .env_remove("RAFTGRID_ACCESS")
             .env("XDG_CONFIG_HOME", self.folder.path())
+            .env("XDG_DATA_HOME", self.path("data"))
             .env("PYTHONPATH", checkout().join("ml-code/src"))
             .stdin(Stdio::null());
         command

@@ -212,7 +212,7 @@ fn each_attempt_has_its_log() {
     let dev = Dev::up(1, 1);
     let mark = dev.folder.path().join("mark").display().to_string();
     let script = "if [ -e \"$0\" ]; then echo second; else touch \"$0\"; echo first; exit 1; fi";
-    dev.ok(&["task", "run", "--id", "t", "--retries", "1", "--", "sh", "-c", script, &mark]);
+    dev.ok(&["task", "run", "--id", "t", "--max-retries", "1", "--", "sh", "-c", script, &mark]);
     assert_eq!(dev.ok(&["task", "logs", "t", "--attempt", "1"]), "first\n");
     dev.show("task logs t --attempt 2");
     dev.show(&["task", "logs", "t", "--attempt", "3"]);

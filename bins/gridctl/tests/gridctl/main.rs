@@ -2,7 +2,9 @@
 
 mod access;
 mod command_line;
+mod daily;
 mod dev_cluster;
 mod harness;
 mod jobs;
+mod machines;
 mod placement;

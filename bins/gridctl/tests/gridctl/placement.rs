@@ -8,7 +8,7 @@ impl Dev {
     fn submit(&self, id: &str, seconds: u32, flags: &str) {
         let data = format!("{{\"argv\":[\"sleep\",\"{seconds}\"]}}");
         self.json(&format!(
-            "task run -d --retries 3 --type command --data {data} --id {id}{flags}"
+            "task run -d --max-retries 3 --type command --data {data} --id {id}{flags}"
         ));
     }
 

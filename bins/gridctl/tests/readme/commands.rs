@@ -206,8 +206,7 @@ fn every_command_is_run_or_has_known_verbs_and_flags() {
             }
         }
         // The reference shows forms of commands, such as `gridctl NOUN --help`.
-        if !page.starts_with("docs/reference/") && !page.starts_with("docs/internals/decisions/")
-        {
+        if !page.starts_with("docs/reference/") && !page.starts_with("docs/internals/decisions/") {
             inline_code(&page).iter().for_each(|code| check_usage(&page, code));
         }
     }

@@ -9,13 +9,16 @@ use crate::markdown::read;
 fn help(program: &Path, words: &[String]) -> String {
     let output = Command::new(program).args(words).arg("--help").output().expect("it starts");
     let mut text = String::from_utf8(output.stdout).expect("UTF-8");
-    let below =
-        text.split_once("SUBCOMMANDS:").map(|(_, below)| below.to_owned()).unwrap_or_default();
-    let names = below.lines().filter(|line| line.starts_with("    ") && !line.starts_with("     "));
-    for name in
-        names.filter_map(|line| line.split_whitespace().next()).filter(|name| *name != "help")
-    {
-        text.push_str(&help(program, &[words, &[name.to_owned()]].concat()));
+    // The commands are the indented names below a title, unless that is the usage or the options.
+    let lists = text
+        .split("\n\n")
+        .filter(|it| !["USAGE", "OPTIONS", "ARGS"].iter().any(|title| it.starts_with(title)));
+    let rows =
+        lists.flat_map(str::lines).filter(|it| it.starts_with("    ") && !it.starts_with("     "));
+    let names: Vec<String> =
+        rows.filter_map(|row| row.split_whitespace().next()).map(str::to_owned).collect();
+    for name in names.into_iter().filter(|name| name != "help") {
+        text.push_str(&help(program, &[words, &[name]].concat()));
     }
     text
 }

@@ -25,7 +25,16 @@ impl Client {
 
     /// Returns the current value and revision of a key, or `None` if it doesn't exist.
     pub fn kv_get(&self, key: &str) -> Result<Option<(Vec<u8>, u64)>, ClientError> {
-        let request = GetRequest { key: key.to_owned(), linearizable: true, ..Default::default() };
+        self.get(key, true)
+    }
+
+    /// Like `kv_get`, from the state of one replica. It needs no majority, but it may be old.
+    pub fn kv_get_local(&self, key: &str) -> Result<Option<(Vec<u8>, u64)>, ClientError> {
+        self.get(key, false)
+    }
+
+    fn get(&self, key: &str, linearizable: bool) -> Result<Option<(Vec<u8>, u64)>, ClientError> {
+        let request = GetRequest { key: key.to_owned(), linearizable, ..Default::default() };
         let mut response =
             self.call_any(|at, timeout| self.call_batched(at, &GET, &request, timeout))?;
         Ok(response.get_found().then(|| (response.take_data(), response.get_revision())))

@@ -11,6 +11,13 @@ use sha2::{Digest, Sha256};
 /// Bytes that the file must have.
 const KEY_BYTES_MIN: usize = 32;
 
+/// Returns the content of a new file for [`SecretsKey::read`].
+pub fn generate() -> String {
+    let mut secret = [0; KEY_BYTES_MIN];
+    SystemRandom::new().fill(&mut secret).expect("the kernel has random numbers");
+    raftgrid_base::hex::encode(&secret)
+}
+
 /// Encrypts with ChaCha20-Poly1305 and a random nonce, which begins the ciphertext.
 pub struct SecretsKey(LessSafeKey);
 
@@ -24,8 +31,13 @@ impl SecretsKey {
                 "it must have at least {KEY_BYTES_MIN} random bytes"
             )));
         }
-        let key = UnboundKey::new(&CHACHA20_POLY1305, &Sha256::digest(content.trim_ascii()));
-        Ok(Self(LessSafeKey::new(key.expect("a SHA-256 has the length of a key"))))
+        Ok(Self::derive(content.trim_ascii()))
+    }
+
+    /// The key is the SHA-256 of `secret`, so that must be random and no password.
+    pub fn derive(secret: &[u8]) -> Self {
+        let key = UnboundKey::new(&CHACHA20_POLY1305, &Sha256::digest(secret));
+        Self(LessSafeKey::new(key.expect("a SHA-256 has the length of a key")))
     }
 
     /// The result can't be decrypted for another group or name. `None`: there are no random

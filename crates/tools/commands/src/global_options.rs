@@ -31,7 +31,7 @@ pub struct Global {
     #[structopt(long, global = true, parse(try_from_str = duration::parse), value_name = "TIME",
                 display_order = 1002)]
     pub timeout: Option<Duration>,
-    /// Directory of the dev cluster [default: .raftgrid-dev]
+    /// Folder of dev, or of up [default: .raftgrid-dev; ~/.local/share/raftgrid]
     #[structopt(long, global = true, parse(from_os_str), value_name = "DIR", display_order = 1003)]
     pub dir: Option<PathBuf>,
 }

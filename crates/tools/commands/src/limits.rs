@@ -16,3 +16,17 @@ pub(crate) const IMPORT_CALL_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pages that they read of one list.
 pub(crate) const SURVEY_PAGES_MAX: usize = 10;
+/// The line that the first `gridctl up` prints admits so many workers, for so long.
+pub(crate) const FIRST_INVITATION_USES: u32 = 32;
+pub(crate) const FIRST_INVITATION_HOURS: u64 = 24;
+/// How long `gridctl join` tries its first call. Longer than an election with the preset `wan`.
+pub(crate) const JOIN_CHECK_TIMEOUT: Duration = Duration::from_secs(12);
+/// A port that accepts no connection for so long counts as blocked.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long `up` and `join` wait for a leader, and for the worker.
+pub(crate) const MACHINE_READY_TIMEOUT: Duration = Duration::from_secs(40);
+/// How long a new replica may take to get the cluster's state.
+pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// Time between SIGTERM and SIGKILL of a machine's process, as in its unit.
+pub(crate) const MACHINE_STOP_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const MACHINE_POLL_PAUSE: Duration = Duration::from_millis(50);

@@ -47,7 +47,8 @@ impl Drop for Child {
     }
 }
 
-pub(crate) fn spawn(command: &mut Command, log: &Path) -> io::Result<std::process::Child> {
+/// Starts a process that may outlive this one. Appends its output to `log`.
+pub fn spawn(command: &mut Command, log: &Path) -> io::Result<std::process::Child> {
     let about = |path: &Path, error: io::Error| {
         io::Error::new(error.kind(), format!("{}: {error}", path.display()))
     };

@@ -86,7 +86,7 @@ pub fn python(given: Option<&Path>) -> Result<PathBuf> {
 }
 
 /// The virtual environment into which pip has installed `program`, if any. It need not be active.
-fn environment_of(program: &Path) -> Option<PathBuf> {
+pub fn environment_of(program: &Path) -> Option<PathBuf> {
     let folder = program.parent()?.parent()?;
     folder.join("pyvenv.cfg").is_file().then(|| folder.to_owned())
 }
@@ -128,7 +128,7 @@ pub fn sibling(name: &str) -> Result<PathBuf> {
     if path.is_file() {
         return Ok(path);
     }
-    Err(Failure::new(format!("program {} does not exist", path.display()), "make build"))
+    Err(Failure::new(format!("program {} does not exist", path.display()), "install it there"))
 }
 
 /// Plans a new cluster: names, ports, command lines. Starts nothing.
@@ -168,7 +168,7 @@ pub fn lay_out(directory: &Path, plan: &ClusterSpec) -> Result<DevState> {
 /// Writes a new key for secrets, and returns its file.
 fn make_secrets_key(directory: &Path) -> Result<PathBuf> {
     let path = directory.join("secrets.key");
-    let key = [(); 3].map(|()| uuid::Uuid::new_v4().simple().to_string()).concat();
+    let key = raftgrid_rpc::secrets_key::generate();
     let write = |()| raftgrid_os::durable::replace_private(&path, key.as_bytes());
     std::fs::create_dir_all(directory).and_then(write).map_err(|error| {
         Failure::new(
@@ -233,7 +233,8 @@ pub fn ended(node: &Node) -> Failure {
     Failure::new(format!("{} ended: {words}", node.name), format!("less {}", node.log.display()))
 }
 
-fn last_line(log: &Path) -> Option<String> {
+/// Returns the last line of a log that isn't empty.
+pub fn last_line(log: &Path) -> Option<String> {
     let mut file = File::open(log).ok()?;
     let length = file.metadata().ok()?.len();
     file.seek(SeekFrom::Start(length.saturating_sub(4_096))).ok()?;

@@ -31,8 +31,8 @@ pub struct WorkerSettings {
     /// the stored ones, else `127.0.0.1:40051`.
     #[structopt(long, value_name = "LIST", default_value = "127.0.0.1:40051")]
     pub endpoints: Vec<String>,
-    /// [Invitation](#joining-a-cluster) from `gridctl node invite`; `-` is standard input. Only the
-    /// first start needs it.
+    /// [Invitation](#joining-a-cluster) from `gridctl node invite --out`; `-` is standard input.
+    /// Only the first start needs it.
     #[structopt(long, value_name = "FILE")]
     pub join: Option<PathBuf>,
     /// Name of the worker, unique in the cluster. Default: the stored name, else the host's.

@@ -74,7 +74,7 @@ class MembersRequest(_message.Message):
     def __init__(self, consistency: _Optional[_Union[_types_pb2.Consistency, str]] = ...) -> None: ...
 
 class Member(_message.Message):
-    __slots__ = ("node_id", "raft_address", "client_address", "role", "leader", "match_index", "recently_active", "cluster_version")
+    __slots__ = ("node_id", "raft_address", "client_address", "role", "leader", "match_index", "recently_active", "cluster_version", "http_url")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     RAFT_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     CLIENT_ADDRESS_FIELD_NUMBER: _ClassVar[int]
@@ -83,6 +83,7 @@ class Member(_message.Message):
     MATCH_INDEX_FIELD_NUMBER: _ClassVar[int]
     RECENTLY_ACTIVE_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_VERSION_FIELD_NUMBER: _ClassVar[int]
+    HTTP_URL_FIELD_NUMBER: _ClassVar[int]
     node_id: int
     raft_address: str
     client_address: str
@@ -91,7 +92,8 @@ class Member(_message.Message):
     match_index: int
     recently_active: bool
     cluster_version: int
-    def __init__(self, node_id: _Optional[int] = ..., raft_address: _Optional[str] = ..., client_address: _Optional[str] = ..., role: _Optional[str] = ..., leader: bool = ..., match_index: _Optional[int] = ..., recently_active: bool = ..., cluster_version: _Optional[int] = ...) -> None: ...
+    http_url: str
+    def __init__(self, node_id: _Optional[int] = ..., raft_address: _Optional[str] = ..., client_address: _Optional[str] = ..., role: _Optional[str] = ..., leader: bool = ..., match_index: _Optional[int] = ..., recently_active: bool = ..., cluster_version: _Optional[int] = ..., http_url: _Optional[str] = ...) -> None: ...
 
 class MembersResponse(_message.Message):
     __slots__ = ("members",)

@@ -107,6 +107,7 @@ impl Cluster for ReplicaCluster {
             {
                 member.set_raft_address(row.raft_address.clone());
                 member.set_client_address(row.client_address.clone());
+                member.set_http_url(row.http_url.clone());
             }
             if let Some((_, matched, active)) =
                 status.progress.iter().find(|(of, _, _)| *of == node)

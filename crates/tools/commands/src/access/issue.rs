@@ -22,6 +22,7 @@ use structopt::StructOpt;
 
 use super::token::{expiry, token_json};
 use crate::context::Context;
+use crate::machine::line as join_line;
 
 #[derive(Debug, StructOpt)]
 pub enum User {
@@ -67,8 +68,9 @@ pub struct Invite {
         parse(try_from_str = duration::parse_ms)
     )]
     pub ttl: u64,
-    #[structopt(flatten)]
-    pub destination: Destination,
+    /// Write a new file for workerd --join, instead of the line; - prints it
+    #[structopt(long, parse(from_os_str), value_name = "FILE")]
+    pub out: Option<PathBuf>,
 }
 
 // Flattened into commands; see `Global`.
@@ -159,18 +161,38 @@ fn read_fingerprint(path: &Path) -> Result<Fingerprint> {
 }
 
 pub(crate) fn invite(context: &Context, args: &Invite) -> Result<()> {
-    let token = issue(context, &args.destination, |client| {
-        Ok(client.invite(args.uses, args.ttl, &args.group)?)
-    })?;
+    let create = |client: &Client| Ok(client.invite(args.uses, args.ttl, &args.group)?);
+    let (token, how) = match &args.out {
+        Some(path) => {
+            let destination = Destination { out: (path != Path::new("-")).then(|| path.clone()) };
+            let token = issue(context, &destination, create)?;
+            (token, format!("use it with: workerd --join {}", destination.name()))
+        }
+        None => (print_line(context, create)?, "run the line on each new machine".to_owned()),
+    };
     context.output.note(format_args!(
-        "invitation {} admits {} {} and expires {}; use it with: workerd --join {}",
+        "invitation {} admits {} {} and expires {}; {how}",
         token.token_id,
         token.uses_left,
         if token.uses_left == 1 { "worker" } else { "workers" },
         expiry(token.expires_ms),
-        args.destination.name()
     ));
     Ok(())
+}
+
+/// Creates a token, and prints it in a line for `gridctl join`.
+fn print_line(
+    context: &Context,
+    create: impl FnOnce(&Client) -> Result<(Token, TokenInfo)>,
+) -> Result<TokenInfo> {
+    let client = context.client()?;
+    let cluster = cluster_file(&client)?;
+    let (token, info) = create(&client)?;
+    let command = join_line::command(&AccessFile { token: Some(token), ..cluster });
+    let mut json = token_json(&info);
+    json["line"] = json!(command);
+    context.output.done(command, &json);
+    Ok(info)
 }
 
 pub(crate) fn without_token(context: &Context, destination: &Destination) -> Result<()> {
@@ -203,7 +225,7 @@ fn issue(
 
 /// Returns an access file without a token. The client's own endpoints may work only on this
 /// machine.
-fn cluster_file(client: &Client) -> Result<AccessFile> {
+pub(crate) fn cluster_file(client: &Client) -> Result<AccessFile> {
     let is_all_interfaces =
         |address: &str| address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified());
     let addresses = client.members()?.into_iter().map(|member| member.client_address);

@@ -12,7 +12,7 @@ use raftgrid_proto::v1::{AccessRole, CallerIdentity, ProofKind};
 use raftgrid_rpc::rule::role_name;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
-use raftgrid_terminal::output::word;
+use raftgrid_terminal::output::{Output, word};
 use serde_json::{Value, json};
 use structopt::StructOpt;
 
@@ -60,6 +60,21 @@ pub fn login(context: &Context, args: &Login) -> Result<()> {
         format!("logged in as {}, with the role {}", name(&identity), role_name(identity.role));
     context.output.done(sentence, &identity_json(&identity, &file.endpoints));
     Ok(())
+}
+
+/// Logs in with an access file that this program has written. An earlier login for another cluster
+/// stays, because it may be the only copy of its token.
+pub(crate) fn keep_unless_taken(source: &Path, output: Output) -> Result<()> {
+    let path = login_path()?;
+    let file = AccessFile::read(source)?;
+    if AccessFile::read(&path).is_ok_and(|earlier| earlier.trust != file.trust) {
+        output.note(format_args!(
+            "warning: you stay logged in to another cluster; try: gridctl login {}",
+            source.display()
+        ));
+        return Ok(());
+    }
+    store(&path, &file).map_err(|error| failed("write", &path, &error))
 }
 
 fn check_is_user(identity: &CallerIdentity) -> Result<()> {

@@ -10,7 +10,7 @@ use crate::global_options::Global;
 
 /// Returns the access of a command. docs/reference/gridctl.md has the order of the sources.
 pub(crate) fn find(global: &Global) -> Result<AccessFile> {
-    if let Some(path) = global.access.clone().or_else(|| path_variable("RAFTGRID_ACCESS")) {
+    if let Some(path) = given_path(global) {
         return read(&path, global);
     }
     if let Some(endpoints) = global.given_endpoints()? {
@@ -30,7 +30,7 @@ pub(crate) fn find(global: &Global) -> Result<AccessFile> {
                 "no cluster is known: you aren't logged in, and {} has no dev cluster",
                 directory.display()
             ),
-            "gridctl dev up --detach, gridctl login FILE, or --endpoints HOST:PORT[,HOST:PORT…]",
+            "gridctl up to start one, or gridctl login FILE",
         )
     })
 }
@@ -44,10 +44,24 @@ pub(super) fn read(path: &Path, global: &Global) -> Result<AccessFile> {
     Ok(file)
 }
 
-/// Returns where `gridctl login` keeps its file, or `None` if the user has no home directory.
-pub(super) fn login_path() -> Option<PathBuf> {
+/// Returns the file from which a command with a token has it.
+pub(crate) fn path(global: &Global) -> Option<PathBuf> {
+    given_path(global).or_else(login_path)
+}
+
+fn given_path(global: &Global) -> Option<PathBuf> {
+    global.access.clone().or_else(|| path_variable("RAFTGRID_ACCESS"))
+}
+
+/// Returns `None` if the user has no home directory.
+pub(crate) fn config_folder() -> Option<PathBuf> {
     let in_home = || path_variable("HOME").map(|home| home.join(".config"));
-    Some(path_variable("XDG_CONFIG_HOME").or_else(in_home)?.join("raftgrid/access.json"))
+    path_variable("XDG_CONFIG_HOME").or_else(in_home)
+}
+
+/// Returns where `gridctl login` keeps its file.
+pub(super) fn login_path() -> Option<PathBuf> {
+    Some(config_folder()?.join("raftgrid/access.json"))
 }
 
 fn login() -> Result<Option<AccessFile>> {
@@ -58,6 +72,6 @@ fn login() -> Result<Option<AccessFile>> {
 }
 
 /// An empty variable counts as unset.
-fn path_variable(name: &str) -> Option<PathBuf> {
+pub(crate) fn path_variable(name: &str) -> Option<PathBuf> {
     std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
 }

@@ -12,26 +12,14 @@ use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use raftgrid_rpc::tls::{api_name, can_be_certified, node_name, verify};
+use raftgrid_rpc::tls::{can_be_certified, node_name};
 use raftgrid_terminal::failure::{Failure, Result};
-use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose,
-};
 use serde_json::json;
 use structopt::StructOpt;
-use time::{Duration, OffsetDateTime};
 
+use super::authority::{Authority, CA, CA_KEY, DAYS_MAX, certificate_file, key_file};
 use crate::context::Context;
 
-/// Files of the authority.
-const CA: &str = "ca.pem";
-const CA_KEY: &str = "ca-key.pem";
-const CA_DAYS: i64 = 3_650;
-/// The certificate of a replica must not outlive the authority.
-const DAYS_MAX: u32 = 3_650;
-/// How much the clocks of the machines may differ.
-const CLOCK_SLACK: Duration = Duration::hours(1);
 const NODES_MAX: usize = 1_000;
 
 #[derive(Debug, StructOpt)]
@@ -54,7 +42,8 @@ pub fn run(context: &Context, command: &Certs) -> Result<()> {
     check_name_and_days(command)?;
     let name = &command.cluster_name;
     let nodes = nodes(&command.nodes)?;
-    let hosts = command.hosts.as_deref().map_or(Ok(Vec::new()), |list| hosts(list, name))?;
+    let hosts =
+        command.hosts.as_deref().map_or(Ok(Vec::new()), |list| hosts(list, name, "--hosts"))?;
     let dir = context.global.dir.clone();
     let dir = dir.ok_or_else(|| {
         Failure::usage("--dir is not given", "--dir DIR, the directory for the files")
@@ -69,10 +58,7 @@ pub fn run(context: &Context, command: &Certs) -> Result<()> {
     }
     fs::create_dir_all(&dir).map_err(|error| failed(&dir, error))?;
     let (authority, made) = authority(&dir, name)?;
-    let shared_names = [vec![api_name(name)], hosts.clone()].concat();
-    let signed = nodes
-        .iter()
-        .map(|node| sign(&authority, &node_name(name, *node), &shared_names, command.days));
+    let signed = nodes.iter().map(|node| authority.sign(*node, &hosts, command.days));
     for (node, signed) in nodes.iter().zip(signed.collect::<Result<Vec<_>>>()?) {
         write(&key(&dir, *node), &signed.key, 0o600)?;
         write(&certificate(&dir, *node), &signed.certificate, 0o644)?;
@@ -124,11 +110,11 @@ fn check_name_and_days(command: &Certs) -> Result<()> {
 }
 
 fn certificate(dir: &Path, node: u64) -> PathBuf {
-    dir.join(format!("node-{node}.pem"))
+    dir.join(certificate_file(node))
 }
 
 fn key(dir: &Path, node: u64) -> PathBuf {
-    dir.join(format!("node-{node}-key.pem"))
+    dir.join(key_file(node))
 }
 
 fn nodes(list: &str) -> Result<BTreeSet<u64>> {
@@ -151,7 +137,7 @@ fn nodes(list: &str) -> Result<BTreeSet<u64>> {
 
 /// Every certificate gets these names. So none may match the name of a replica, or each replica
 /// could act as that one.
-fn hosts(list: &str, cluster_name: &str) -> Result<Vec<String>> {
+pub(crate) fn hosts(list: &str, cluster_name: &str, flag: &str) -> Result<Vec<String>> {
     let check = |host: &str| {
         let host = host.trim().to_ascii_lowercase();
         let id =
@@ -164,43 +150,27 @@ fn hosts(list: &str, cluster_name: &str) -> Result<Vec<String>> {
             return Ok(host);
         };
         Err(Failure::usage(
-            format!("--hosts: `{host}` {why}"),
-            "--hosts grid.example.org,10.0.0.1, without ports",
+            format!("{flag}: `{host}` {why}"),
+            "a name such as grid.example.org or 10.0.0.1, without a port",
         ))
     };
     list.split(',').map(check).collect()
-}
-
-struct Authority {
-    issuer: Issuer<'static, KeyPair>,
-    certificate: String,
-}
-
-/// A certificate and its key, as PEM.
-struct Signed {
-    certificate: String,
-    key: String,
 }
 
 /// Reads the authority of the directory, or makes one. Returns true if it is new.
 fn authority(dir: &Path, cluster_name: &str) -> Result<(Authority, bool)> {
     let certificate_path = dir.join(CA);
     let key_path = dir.join(CA_KEY);
-    let params = authority_params(cluster_name)?;
     match (certificate_path.exists(), key_path.exists()) {
         (true, true) => {
             let read = |path: &Path| fs::read_to_string(path).map_err(|error| failed(path, error));
-            let certificate = read(&certificate_path)?;
-            let key = read(&key_path)?;
-            let key = KeyPair::from_pem(&key).map_err(|error| failed(&key_path, error))?;
-            Ok((Authority { issuer: Issuer::new(params, key), certificate }, false))
+            Ok((Authority::new(cluster_name, &read(&certificate_path)?, &read(&key_path)?), false))
         }
         (false, false) => {
-            let key = KeyPair::generate().map_err(not_made)?;
-            let certificate = params.self_signed(&key).map_err(not_made)?.pem();
-            write(&key_path, &key.serialize_pem(), 0o600)?;
-            write(&certificate_path, &certificate, 0o644)?;
-            Ok((Authority { issuer: Issuer::new(params, key), certificate }, true))
+            let authority = Authority::generate(cluster_name)?;
+            write(&key_path, &authority.key, 0o600)?;
+            write(&certificate_path, &authority.certificate, 0o644)?;
+            Ok((authority, true))
         }
         (there, _) => {
             let missing = if there { &key_path } else { &certificate_path };
@@ -212,47 +182,6 @@ fn authority(dir: &Path, cluster_name: &str) -> Result<(Authority, bool)> {
             Err(Failure::new(cause, "put the missing file there, or another --dir"))
         }
     }
-}
-
-fn authority_params(cluster_name: &str) -> Result<CertificateParams> {
-    let mut params = CertificateParams::new(Vec::<String>::new()).map_err(not_made)?;
-    params.distinguished_name = named(&format!("raftgrid replicas of {cluster_name}"));
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let now = OffsetDateTime::now_utc();
-    params.not_before = now - CLOCK_SLACK;
-    params.not_after = now + Duration::days(CA_DAYS);
-    Ok(params)
-}
-
-fn named(common_name: &str) -> DistinguishedName {
-    let mut name = DistinguishedName::new();
-    name.push(DnType::CommonName, common_name);
-    name
-}
-
-/// Makes a certificate for both ends of a connection, and checks it as controld does.
-fn sign(authority: &Authority, name: &str, shared_names: &[String], days: u32) -> Result<Signed> {
-    let key = KeyPair::generate().map_err(not_made)?;
-    let names = [vec![name.to_owned()], shared_names.to_vec()].concat();
-    let mut params = CertificateParams::new(names).map_err(not_made)?;
-    params.distinguished_name = named(name);
-    params.is_ca = IsCa::ExplicitNoCa;
-    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    params.extended_key_usages =
-        vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    params.use_authority_key_identifier_extension = true;
-    let now = OffsetDateTime::now_utc();
-    params.not_before = now - CLOCK_SLACK;
-    params.not_after = now + Duration::days(i64::from(days));
-    let certificate = params.signed_by(&key, &authority.issuer).map_err(not_made)?.pem();
-    let signed = Signed { certificate, key: key.serialize_pem() };
-    verify(&signed.certificate, &signed.key, &authority.certificate, name).map_err(|cause| {
-        let cause =
-            format!("the authority in --dir does not fit the certificate for {name}: {cause}");
-        Failure::new(cause, "the --cluster-name that the authority was made for, or another --dir")
-    })?;
-    Ok(signed)
 }
 
 /// Creates a file. Fails if it exists.
@@ -268,10 +197,6 @@ fn failed(path: &Path, error: impl std::fmt::Display) -> Failure {
         format!("failed to use {}: {error}", path.display()),
         "another --dir, or other permissions",
     )
-}
-
-fn not_made(error: rcgen::Error) -> Failure {
-    Failure::new(format!("failed to make a certificate: {error}"), "the same command again")
 }
 
 #[cfg(test)]

@@ -35,6 +35,8 @@ const REPAIR_REPLICAS: &str = "repair the replicas first";
 #[serde(rename_all = "lowercase")]
 pub(super) enum Status {
     Ok,
+    /// The cluster works, but it lacks something.
+    Warning,
     /// Data for the check are missing.
     Unknown,
     Problem,
@@ -59,6 +61,10 @@ fn ok(text: impl Into<String>) -> Finding {
     Finding { status: Status::Ok, text: text.into(), advice: String::new() }
 }
 
+fn warning(text: impl Into<String>, advice: &str) -> Finding {
+    Finding { status: Status::Warning, text: text.into(), advice: advice.to_owned() }
+}
+
 fn unknown(text: impl Into<String>, advice: &str) -> Finding {
     Finding { status: Status::Unknown, text: text.into(), advice: advice.to_owned() }
 }
@@ -72,6 +78,7 @@ pub(super) fn judge(survey: &Survey) -> Vec<Check> {
     vec![
         summarize("quorum", vec![quorum(survey)]),
         summarize("replicas", replicas(survey)),
+        summarize("redundancy", redundancy(survey)),
         summarize("lag", lag(survey)),
         summarize("state", state(survey)),
         summarize("versions", versions(survey)),
@@ -80,6 +87,7 @@ pub(super) fn judge(survey: &Survey) -> Vec<Check> {
         summarize("artifacts", from_metrics(survey, artifacts)),
         summarize("certificates", from_metrics(survey, certificate)),
         summarize("access", from_metrics(survey, access)),
+        summarize("secrets", from_metrics(survey, secrets)),
         summarize("limits", from_metrics(survey, open_files)),
         summarize("workers", workers(survey)),
         summarize("jobs", jobs(survey)),
@@ -188,6 +196,26 @@ fn replicas(survey: &Survey) -> Vec<Finding> {
         ));
     }
     findings
+}
+
+fn redundancy(survey: &Survey) -> Vec<Finding> {
+    let Ok(members) = &survey.members else { return Vec::new() };
+    let voters = members.iter().filter(|member| member.role != "learner").count();
+    let spare = voters.saturating_sub(1) / 2;
+    vec![match redundancy_warning(voters) {
+        Some(text) => warning(text, "gridctl member invite"),
+        None => ok(format!("{spare} of the {voters} replicas may be away")),
+    }]
+}
+
+/// Says what a cluster with so few voters lacks.
+pub(crate) fn redundancy_warning(voters: usize) -> Option<String> {
+    let when = match voters {
+        1 => "with one replica, a training waits while that machine is away",
+        2 => "with two replicas, a training waits while either machine is away",
+        _ => return None,
+    };
+    Some(format!("{when}; three replicas avoid this"))
 }
 
 fn lag(survey: &Survey) -> Vec<Finding> {
@@ -381,6 +409,14 @@ fn access(name: &str, metrics: &Metrics) -> Option<Finding> {
     })
 }
 
+fn secrets(name: &str, metrics: &Metrics) -> Option<Finding> {
+    Some(if metrics.value("raftgrid_secrets_key_state")? > 0.0 {
+        ok(format!("{name} has a key for secrets"))
+    } else {
+        warning(format!("{name} has no key for secrets"), "controld --secrets-key-file")
+    })
+}
+
 fn open_files(name: &str, metrics: &Metrics) -> Option<Finding> {
     let open = metrics.value("raftgrid_process_open_fds_count")?;
     let limit = metrics.value("raftgrid_process_max_fds_count")?;
@@ -407,6 +443,15 @@ fn workers(survey: &Survey) -> Vec<Finding> {
     };
     let healthy = nodes.rows.iter().filter(|node| node.get_status() == NodeStatus::HEALTHY).count();
     let mut findings = vec![ok(format!("{healthy} of {} are healthy", nodes.rows.len()))];
+    if nodes.rows.is_empty() {
+        findings.push(warning("there is no worker, so no job can run", "gridctl node invite"));
+    }
+    for node in nodes.rows.iter().filter(|node| node.unable.iter().any(|it| it == "train")) {
+        findings.push(warning(
+            format!("{} can't train: it has no Python with the package raftgrid", node.node_id),
+            "install the wheel there, and name that Python with --python",
+        ));
+    }
     if nodes.truncated {
         findings.push(unknown(
             format!("only the first {} workers were checked", nodes.rows.len()),

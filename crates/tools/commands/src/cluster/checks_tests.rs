@@ -7,7 +7,8 @@ use raftgrid_proto::v1::{Eligibility, Member, Node, NodeStatus, StateResponse};
 use super::{Status, judge};
 use crate::cluster::survey::{List, Metrics, NoAnswer, Replica, Survey, Training};
 
-const METRICS: [(&str, f64); 6] = [
+const METRICS: [(&str, f64); 7] = [
+    ("secrets_key_state", 1.0),
     ("corrupt_artifacts_count", 0.0),
     ("insecure_state", 0.0),
     ("disk_free_bytes", 5e10),
@@ -202,4 +203,25 @@ fn a_training_is_stalled_if_its_round_takes_far_longer_than_the_last() {
     finds("jobs", "digits has committed no round", |it| it.trainings = Ok(vec![training(1)]));
     let slow = Survey { trainings: Ok(vec![training(60)]), ..healthy() };
     assert!(with_status(&slow, Status::Problem).is_empty());
+}
+
+#[test]
+fn what_a_working_cluster_lacks_is_a_warning() {
+    let warns = |name: &str, words: &str, change: &dyn Fn(&mut Survey)| {
+        let mut survey = healthy();
+        change(&mut survey);
+        assert_eq!(with_status(&survey, Status::Warning), [name]);
+        assert!(with_status(&survey, Status::Problem).is_empty());
+        assert!(judge(&survey).iter().any(|check| check.finding.contains(words)), "{words}");
+    };
+    warns("redundancy", "waits while that machine is away; three replicas avoid this", &|it| {
+        it.replicas.truncate(1);
+        it.members.as_mut().expect("they are listed").truncate(1);
+    });
+    warns("redundancy", "either machine", &|it| {
+        it.members.as_mut().expect("they are listed")[2].role = "learner".to_owned();
+    });
+    warns("secrets", "replica 3 has no key", &|it| set_metric(it, "secrets_key_state", 0.0));
+    warns("workers", "w can't train", &|it| worker(it).unable.push("train".to_owned()));
+    warns("workers", "no worker", &|it| it.nodes.as_mut().expect("they are listed").rows.clear());
 }

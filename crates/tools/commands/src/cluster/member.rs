@@ -9,12 +9,15 @@ use serde_json::{Value, json};
 use structopt::StructOpt;
 
 use crate::context::Context;
+use crate::machine::invite::{self, Invite};
 
 #[derive(Debug, StructOpt)]
 pub enum Member {
     /// List all replicas with their roles and addresses
     Ls,
-    /// Add a replica; it votes when it has caught up
+    /// Print a line that makes another machine a replica
+    Invite(Invite),
+    /// Add a replica that you have started by hand; it votes when it has caught up
     Add(Replica),
     /// Let a replica vote
     Promote(Replica),
@@ -58,10 +61,10 @@ pub struct Replica {
 
 pub fn run(context: &Context, command: Member) -> Result<()> {
     exit_on_interrupt();
-    let client = context.client()?;
     let (method, request) = match command {
+        Member::Invite(args) => return invite::run(context, &args),
         Member::Ls => {
-            let members = client.members()?;
+            let members = context.client()?.members()?;
             let json = Value::Array(members.iter().map(member_json).collect());
             let headers =
                 ["id", "role", "leader", "client", "raft", "match index", "active", "version"];
@@ -83,7 +86,7 @@ pub fn run(context: &Context, command: Member) -> Result<()> {
             (&rpc::CLUSTER_REPLACE_SERVER, request)
         }
     };
-    let index = client.call(method, &request, context.global.timeout())?.get_index();
+    let index = context.client()?.call(method, &request, context.global.timeout())?.get_index();
     context.output.done(format!("the members changed at index {index}"), &json!({"index": index}));
     Ok(())
 }

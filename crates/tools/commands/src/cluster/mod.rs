@@ -1,9 +1,10 @@
 //! `gridctl cluster`: the control plane as a whole.
 
+pub(crate) mod authority;
 pub mod backup;
 mod bug_report;
 pub mod certs;
-mod checks;
+pub(crate) mod checks;
 pub mod debug;
 mod doctor;
 pub mod member;
@@ -171,7 +172,7 @@ fn status(context: &Context) -> Result<()> {
     let cause = format!("{answered} of {} replicas answer, which is not a majority", states.len());
     Err(Failure::new(
         cause,
-        "start the others (gridctl dev restart NODE, or controld on their machines)",
+        "start the others (gridctl up on their machines, or gridctl dev restart NODE)",
     ))
 }
 

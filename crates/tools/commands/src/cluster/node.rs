@@ -41,7 +41,7 @@ pub enum Node {
     Cordon(Id),
     /// Let a node take tasks again, after drain or cordon
     Uncordon(Id),
-    /// Create an invitation for workerd --join, and print it as an access file
+    /// Print a line that makes another machine a worker
     Invite(Invite),
 }
 
@@ -203,7 +203,7 @@ fn row(node: &NodeMessage) -> Vec<String> {
 }
 
 /// An unhealthy node without a problem sends no heartbeats.
-fn is_gone(node: &NodeMessage) -> bool {
+pub(crate) fn is_gone(node: &NodeMessage) -> bool {
     node.status == NodeStatus::UNHEALTHY && node.problem.is_empty()
 }
 
@@ -239,7 +239,7 @@ fn gpus(node: &NodeMessage) -> String {
         .join(", ")
 }
 
-fn node_json(node: &NodeMessage) -> Value {
+pub(crate) fn node_json(node: &NodeMessage) -> Value {
     json!({
         "node": node.get_node_id(),
         "status": status(node),

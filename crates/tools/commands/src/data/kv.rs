@@ -20,7 +20,13 @@ pub enum Kv {
     #[structopt(setting = structopt::clap::AppSettings::AllowNegativeNumbers)]
     Put(Put),
     /// Print the value of a key
-    Get(Key),
+    Get {
+        #[structopt(flatten)]
+        key: Key,
+        /// Ask only one replica; it needs no majority, but its value may be old
+        #[structopt(long)]
+        local: bool,
+    },
     /// Print the value of a key now and after each change
     Watch(Key),
     /// List keys
@@ -71,9 +77,9 @@ impl Kv {
     /// Returns the key that the command is about. None if it takes none or several.
     pub fn object(&self) -> Option<&str> {
         match self {
-            Self::Put(Put { key, .. }) | Self::Get(Key { key }) | Self::Watch(Key { key }) => {
-                Some(key)
-            }
+            Self::Put(Put { key, .. })
+            | Self::Get { key: Key { key }, .. }
+            | Self::Watch(Key { key }) => Some(key),
             Self::Ls { .. } | Self::Rm { .. } | Self::Import { .. } => None,
         }
     }
@@ -92,8 +98,9 @@ pub fn run(context: &Context, command: Kv) -> Result<()> {
             let json = json!({"key": key, "revision": revision});
             context.output.done(format!("key {key} has revision {revision}"), &json);
         }
-        Kv::Get(Key { key }) => {
-            let (value, revision) = client.kv_get(&key)?.ok_or_else(|| absent(&key))?;
+        Kv::Get { key: Key { key }, local } => {
+            let found = if local { client.kv_get_local(&key) } else { client.kv_get(&key) };
+            let (value, revision) = found?.ok_or_else(|| absent(&key))?;
             // A file or a pipe gets exactly the bytes that were stored.
             show(context, &key, &value, revision, std::io::stdout().is_terminal());
         }

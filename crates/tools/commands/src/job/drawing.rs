@@ -45,6 +45,11 @@ impl Drawing {
         self.bar.suspend(print);
     }
 
+    /// Returns what another thread needs to print above the curves.
+    pub(crate) fn margin(&self) -> ProgressBar {
+        self.bar.clone()
+    }
+
     /// Stops drawing. What `print` writes is below the last curves.
     pub(crate) fn end(&self, print: impl FnOnce()) {
         self.bar.abandon();

@@ -64,36 +64,45 @@ pub(super) fn run(context: &Context, args: &Ls) -> Result<()> {
     if args.limit == 0 {
         return Err(Failure::usage("--limit must be at least 1", "--limit 100"));
     }
-    let client = context.client()?;
+    let (jobs, has_more) = find(&context.client()?, args.limit, |job| args.includes(job))?;
+    show(context, &jobs);
+    if has_more {
+        context
+            .output
+            .note(format_args!("there are more than {} jobs; try: --limit N", args.limit));
+    }
+    Ok(())
+}
+
+/// Returns up to `count` of the wanted jobs, the newest first, and whether there are more.
+pub(crate) fn find(
+    client: &Client,
+    count: usize,
+    is_wanted: impl Fn(&Job) -> bool,
+) -> Result<(Vec<Job>, bool)> {
     let mut jobs = Vec::new();
-    let limit =
-        i32::try_from(args.limit.saturating_add(1)).unwrap_or(PAGE_ROWS_MAX).min(PAGE_ROWS_MAX);
+    let limit = i32::try_from(count.saturating_add(1)).unwrap_or(PAGE_ROWS_MAX).min(PAGE_ROWS_MAX);
     let mut request =
         ListJobsRequest { limit, newest_first: true, with_waiting: true, ..Default::default() };
-    while jobs.len() <= args.limit {
+    while jobs.len() <= count {
         let page = client.call(&LIST_JOBS, &request, client.config().timeout)?;
-        jobs.extend(page.jobs.into_iter().filter(|job| args.includes(job)));
+        jobs.extend(page.jobs.into_iter().filter(&is_wanted));
         if page.next_page_token.is_empty() || page.next_page_token == request.page_token {
             break;
         }
         request.page_token = page.next_page_token;
         request.limit = PAGE_ROWS_MAX;
     }
-    let more = jobs.drain(args.limit.min(jobs.len())..).count() > 0;
-    jobs.iter_mut().for_each(|job| explain(&client, job));
-    let rows = jobs.iter().map(row).collect();
+    let has_more = jobs.len() > count;
+    jobs.truncate(count);
+    jobs.iter_mut().for_each(|job| explain(client, job));
+    Ok((jobs, has_more))
+}
+
+pub(crate) fn show(context: &Context, jobs: &[Job]) {
+    let headers = ["job", "type", "phase", "rounds", "owner", "created", "reason"];
     let json = Value::Array(jobs.iter().map(job_json).collect());
-    context.output.show(
-        &["job", "type", "phase", "rounds", "owner", "created", "reason"],
-        rows,
-        &json,
-    );
-    if more {
-        context
-            .output
-            .note(format_args!("there are more than {} jobs; try: --limit N", args.limit));
-    }
-    Ok(())
+    context.output.show(&headers, jobs.iter().map(row).collect(), &json);
 }
 
 /// Gives a job that waits the reason of its task.

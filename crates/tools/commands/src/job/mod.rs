@@ -3,6 +3,7 @@
 pub mod audit;
 mod calls;
 mod drawing;
+mod failures;
 pub mod flower;
 mod goodput;
 pub mod list;
@@ -357,9 +358,9 @@ mod tests {
 
     #[test]
     fn a_running_job_must_be_cancelled_before_it_is_deleted() {
-        let refused = || ClientError::Precondition("job a is RUNNING; cancel it first".to_owned());
+        let refused = || ClientError::Precondition("job a has not ended".to_owned());
         let text = not_removed("a", refused(), || true).to_string();
-        assert_eq!(text, "job a is RUNNING; cancel it first; try: gridctl job cancel a");
+        assert_eq!(text, "job a has not ended; try: gridctl job cancel a");
         assert!(!not_removed("a", refused(), || false).to_string().contains("gridctl job cancel"));
     }
 

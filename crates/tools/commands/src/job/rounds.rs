@@ -18,6 +18,7 @@ use raftgrid_terminal::output::{line, thousands};
 use serde_json::{Value, json};
 
 use super::drawing::Drawing;
+use super::failures::FailureNotes;
 use super::goodput;
 use super::round_count::with_limit;
 use super::waiting::WaitingReasons;
@@ -198,6 +199,10 @@ pub(crate) fn verdict(job: &Job) -> Result<()> {
     let reason =
         if job.get_reason().is_empty() { "no reason is recorded" } else { job.get_reason() };
     let mut hint = format!("gridctl job describe {name}, and gridctl job logs {name}");
+    if reason.contains("ModuleNotFoundError") {
+        let hint = "list the package in requirements.txt beside the script, and submit it again";
+        return Err(Failure::new(format!("job {name} {how}: {reason}"), hint));
+    }
     let has_more =
         (1..job.get_spec().get_train().rounds).contains(&job.rounds_committed.max(job.first_round));
     let is_paused = job.get_phase() == JobPhase::JOB_PAUSED;
@@ -229,6 +234,9 @@ pub(crate) fn follow(context: &Context, client: &Client, name: &str, lines: bool
     let leader = lines.then(|| LeaderView::start(client.clone()));
     let _reasons = WaitingReasons::start(client.clone(), name.to_owned(), context.output);
     let mut drawing = Drawing::new(lines && !context.output.is_json());
+    let tells_of_failures = lines && job.get_spec().has_train();
+    let failures = tells_of_failures
+        .then(|| FailureNotes::start(client.clone(), name, context.output, drawing.margin()));
     if lines && job.get_rounds_committed() > 0 {
         for round in client.job_curves(name)? {
             drawing.earlier(round.get_round() + 1, round.get_metrics_json());
@@ -265,6 +273,7 @@ pub(crate) fn follow(context: &Context, client: &Client, name: &str, lines: bool
         }
     }
     let job = settled(client, &job)?;
+    drop(failures);
     if lines && !context.output.is_json() {
         drawing.above(|| report_goodput(context, &job));
         drawing.end(|| line(format_args!("job {name} is {}", job.status)));

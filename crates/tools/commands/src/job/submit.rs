@@ -192,6 +192,13 @@ fn read(args: &Submit) -> Result<JobFile> {
                 "folder = \"DIR\" in the file",
             ));
         }
+        (Some(path), None) if path.extension().is_some_and(|ending| ending == "py") => {
+            let script = path.display();
+            return Err(Failure::usage(
+                format!("{script} is a script, and job submit takes a job file"),
+                format!("gridctl train {script}, or gridctl task run python {script}"),
+            ));
+        }
         (Some(path), None) => raftgrid_job_files::read(path, &args.settings)?,
         (None, Some(job_type)) => {
             by_flags(job_type, &args.words, args.folder.as_deref(), &args.settings)?

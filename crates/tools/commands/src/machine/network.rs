@@ -1,0 +1,69 @@
+//! The address of this machine, and ports that are taken or blocked.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream, ToSocketAddrs};
+
+use raftgrid_rpc::route::{default_ip, local_ip_for_any};
+use raftgrid_terminal::failure::{Failure, Result};
+
+use super::record::Machine;
+use crate::limits::CONNECT_TIMEOUT;
+
+/// Returns the IP that leads to `endpoints`, else that of the default route, else that of any
+/// interface. It is a loopback address only if the endpoints are, or if there is no other.
+pub(super) fn own_address(endpoints: &[String]) -> String {
+    let of_any_interface = || {
+        let mut all = if_addrs::get_if_addrs().ok()?.into_iter().map(|it| it.ip());
+        all.find(|ip| ip.is_ipv4() && !ip.is_loopback())
+    };
+    let found = local_ip_for_any(endpoints).or_else(default_ip).or_else(of_any_interface);
+    found.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)).to_string()
+}
+
+/// Fails if the machine's process couldn't open one of its ports.
+pub(super) fn check_ports_are_free(machine: &Machine) -> Result<()> {
+    let ports = machine.ports;
+    let addresses = match machine.replica_id {
+        Some(_) => {
+            [ports.client, ports.raft, ports.http].map(|it| machine.listen_address(it)).into()
+        }
+        None => vec![machine.health_address()],
+    };
+    for address in addresses {
+        TcpListener::bind(&address).map_err(|error| {
+            let port = port_of(&address);
+            let cause = match error.kind() {
+                io::ErrorKind::AddrInUse => format!("port {port} is taken by another program"),
+                _ => format!("failed to listen on {address}: {error}"),
+            };
+            Failure::new(cause, "stop that program, or choose other --ports")
+        })?;
+    }
+    Ok(())
+}
+
+/// Fails unless one of the `addresses` accepts a connection. The error names the first one.
+pub(super) fn check_any_is_open(addresses: &[String]) -> Result<()> {
+    let mut failures = Vec::new();
+    for address in addresses {
+        let Err(error) = connect(address) else { return Ok(()) };
+        let port = port_of(address);
+        failures.push(Failure::new(
+            format!("failed to reach {address}: {error}"),
+            format!("gridctl up on that machine, and open TCP port {port} in its firewall"),
+        ));
+    }
+    failures.into_iter().next().map_or(Ok(()), Err)
+}
+
+pub(super) fn connect(address: &str) -> io::Result<TcpStream> {
+    let mut outcome = Err(io::ErrorKind::NotFound.into());
+    for resolved in address.to_socket_addrs()? {
+        outcome = outcome.or_else(|_| TcpStream::connect_timeout(&resolved, CONNECT_TIMEOUT));
+    }
+    outcome
+}
+
+fn port_of(address: &str) -> &str {
+    address.rsplit(':').next().unwrap_or_default()
+}
