@@ -29,7 +29,7 @@ WORKSPACES := . examples/bank bins/controld/tests/etcd-client benches/openraft
 together = @$(MAKE) --no-print-directory --jobs $(1)
 say = @printf '\n== %s\n' '$(1)'
 
-.PHONY: help demo build release quick test ci campaigns lint fmt proto doc deny
+.PHONY: help demo build release quick test ci campaigns lint fmt proto doc site deny
 .PHONY: bench bench-clients package package-test clean
 .PHONY: toolchain compile-programs compile-tests test-tools
 
@@ -59,7 +59,7 @@ test: test-tools ## Run the main tests, or with ONLY=NAME the Rust tests that ma
 
 ci: SYSTEM_DEPS := --tests
 ci: MORE_TOOLS := .venv-integrations/.made
-ci: test lint ## Run `make test`, the lints, and all other short tests
+ci: site test lint ## Run `make test`, the lints, `make site`, and all other short tests
 	$(RUN_TESTS) others
 
 campaigns: SYSTEM_DEPS := --tests
@@ -88,6 +88,12 @@ proto: toolchain .venv/.made ## Generate the Python code for proto/; cargo gener
 doc: toolchain ## Build the documentation of the crates; warnings are errors
 	RUSTDOCFLAGS=-Dwarnings cargo doc $(LOCKED) --workspace --no-deps --quiet --keep-going
 	@echo 'open $(TARGET)/doc/raftgrid_embed/index.html'
+
+# With SOURCE_URL=https://HOST/OWNER/raftgrid/blob/main, links to source files lead to the git host.
+site: .venv-docs/.made ## Build docs/ into target/site; warnings are errors
+	$(call say,The site)
+	NO_MKDOCS_2_WARNING=1 .venv-docs/bin/mkdocs build --strict --site-dir '$(TARGET)/site'
+	@echo 'to read and search it: python3 -m http.server --bind 127.0.0.1 -d $(TARGET)/site'
 
 # With the advisories of the last run: make deny DENY_FLAGS=--disable-fetch
 deny: ## Check the licenses and advisories of dependencies
@@ -128,7 +134,7 @@ package-test: package ## Install each package in a clean Debian and train there;
 	sh scripts/package/test.sh '$(DIST)'
 
 clean: ## Remove all that was built inside this clone
-	rm -rf target .venv .venv-integrations .demo
+	rm -rf target .venv .venv-docs .venv-integrations .demo
 	find ml-code \( -name __pycache__ -o -name .pytest_cache \) -prune -exec rm -rf {} +
 
 # Steps of the commands above
@@ -162,6 +168,12 @@ test-tools: toolchain
 	@sh scripts/venv.sh '$(VENV)' examples,dev
 	@# torchft's compiled client works without PyTorch. Its test says so if the client is missing.
 	-@'$(PYTHON)' -m pip install --quiet --no-deps --only-binary :all: torchft==0.2.0
+	@touch '$@'
+
+.venv-docs/.made: scripts/site/requirements.txt | toolchain
+	$(call say,MkDocs into .venv-docs)
+	@python3 -m venv --clear .venv-docs
+	@.venv-docs/bin/python -m pip install --quiet --disable-pip-version-check --requirement '$<'
 	@touch '$@'
 
 .venv-integrations/.made: ml-code/pyproject.toml scripts/venv-integrations.sh \

@@ -200,7 +200,8 @@ class Job:
             combine: combines the gradients of a round into one. The default is that of the job,
                 usually `Mean()`.
             bits: 32, 16, 8 or 4 for each float32 value of a gradient. Fewer bits suit slow links.
-                With 8 and 4, the update of each round is quantized too.
+                16 is bfloat16. With 8 and 4, the update of each round is quantized too. Later
+                rounds don't make up for the rounding. Buffers and float64 aren't quantized.
             trained_later: layers, parameters and buffers of the module that are frozen now, but
                 that the script unfreezes or changes later. They are in the model.
             store_frozen: whether the cluster stores the frozen tensors once, for `raftgrid.export`.

@@ -139,6 +139,7 @@ class Step:
 
         Args:
             params: has the names, shapes and dtypes of the first model.
+
                 * A dict of arrays: they are overwritten. An empty dict is filled.
                 * A `torch.nn.Module`: its parameters and buffers are overwritten, and the gradients
                   cleared. Frozen tensors are only compared.

@@ -25,6 +25,8 @@ class CallFuture(Future[T]):
         self.must_stop = False
 
     def cancel(self) -> bool:
+        """Asks the cluster, and returns True only if the call has never started and never will. It
+        returns False while a runner has claimed the call."""
         if self.may_wait():
             self._withdraw([self])
         return self.is_withdrawn and super().cancel()
