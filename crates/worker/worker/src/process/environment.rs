@@ -20,7 +20,7 @@ const THREADS: [&str; 4] =
     ["OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS"];
 
 /// Credentials that a worker may have for its own use, such as for the mirror of `controld`. Tasks
-/// don't inherit them. docs/reference/workerd.md lists them.
+/// don't inherit them.
 const CREDENTIALS: [&str; 16] = [
     "AWS_ACCESS_KEY_ID",
     "AWS_SECRET_ACCESS_KEY",
