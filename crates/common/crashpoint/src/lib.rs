@@ -6,7 +6,7 @@
 //! for the N-th time. `main` reads the variable once. If no point is armed, each one costs a
 //! relaxed load.
 //!
-//! The campaign `prove-bits` arms all points (docs/internals/crash-points.md). Decision 0035
+//! The campaign `prove-bits` arms all points (docs/internals/fault-injection.md). Decision 0035
 //! explains why every build has them. The pure crates (proto, state-machine, controllers,
 //! aggregation and the driver's core) have none, because a simulator replays them.
 
@@ -32,7 +32,7 @@ static LEFT: AtomicU64 = AtomicU64::new(0);
 pub enum ArmError {
     /// There is no point with this name.
     #[error(
-        "RAFTGRID_CRASH_AT: `{0}` is no crash point; docs/internals/crash-points.md lists them"
+        "RAFTGRID_CRASH_AT: `{0}` is no crash point; see crates/common/crashpoint/src/points.rs"
     )]
     Unknown(String),
     /// The point belongs to the other program.

@@ -143,17 +143,4 @@ mod tests {
             assert_eq!(Point::named(info.name), Some(info.point), "{}", info.name);
         }
     }
-
-    #[test]
-    fn the_manual_lists_every_point_with_what_is_true_there() {
-        let manual = include_str!("../../../../docs/internals/crash-points.md");
-        for info in POINTS {
-            let row = manual.lines().find(|line| line.starts_with(&format!("| `{}` |", info.name)));
-            assert!(
-                row.is_some_and(|row| row.ends_with(&format!("| {} |", info.state))),
-                "{}: {row:?}",
-                info.name
-            );
-        }
-    }
 }

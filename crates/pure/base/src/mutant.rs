@@ -2,7 +2,7 @@
 //! `mutants`).
 //!
 //! The feature `mutants` compiles them in; no released program has it. Without the feature, `on` is
-//! constant and the planted code is removed. docs/internals/simulation.md lists the mutants.
+//! constant and the planted code is removed. The simulator's `mutants.rs` lists them.
 
 #[cfg(feature = "mutants")]
 mod switch {

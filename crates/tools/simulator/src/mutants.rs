@@ -5,7 +5,7 @@
 pub struct Mutant {
     /// Name of the switch that enables the bug.
     pub name: &'static str,
-    /// Description of the bug, for the table in docs/internals/simulation.md.
+    /// Description of the bug, for the message of a campaign that misses it.
     pub what: &'static str,
 }
 
