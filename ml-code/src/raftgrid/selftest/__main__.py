@@ -24,11 +24,7 @@ from ._recorder import Plan, Recording
 # A worker sets the same: see `add_training` in crates/worker/worker/src/process/environment.rs.
 REPRODUCIBLE = {"PYTHONHASHSEED": "0", "CUBLAS_WORKSPACE_CONFIG": ":4096:8"}
 THREADS = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS")
-_NOT_INHERITED = (
-    "OPENBLAS_CORETYPE",
-    "RAFTGRID_TASK_API",
-    "RAFTGRID_PRIVATE",
-)
+_NOT_INHERITED = ("RAFTGRID_TASK_API", "RAFTGRID_PRIVATE")
 
 
 def main(argv: Optional[Sequence[str]] = None) -> int:

@@ -191,8 +191,8 @@ pub(crate) fn for_container(mut inherited: Variables, pass_env: &[String]) -> Va
     inherited
 }
 
-/// Adds the settings of `train` tasks. If the job sets no `openblas_coretype`, OpenBLAS detects the
-/// machine's.
+/// Adds the settings of `train` tasks. If the job sets no `openblas_coretype`, the machine's stays,
+/// so the script computes the same bits as when it runs alone there.
 pub(crate) fn add_training(variables: &mut Variables, train: &TrainSpec) {
     if train.platform == PORTABLE {
         variables.extend(THREADS.map(|key| (key.to_owned(), "1".to_owned())));
@@ -212,9 +212,7 @@ pub(crate) fn add_training(variables: &mut Variables, train: &TrainSpec) {
         variables.insert("RAFTGRID_PLATFORM".to_owned(), train.platform.clone());
     }
     let openblas_coretype = train.get_openblas_coretype();
-    if openblas_coretype.is_empty() {
-        variables.remove("OPENBLAS_CORETYPE");
-    } else {
+    if !openblas_coretype.is_empty() {
         variables.insert("OPENBLAS_CORETYPE".to_owned(), openblas_coretype.to_owned());
     }
 }
@@ -310,10 +308,13 @@ mod tests {
     }
 
     #[test]
-    fn the_core_type_of_the_worker_s_shell_does_not_leak_into_a_job() {
+    fn the_core_type_of_the_machine_stays_unless_the_job_sets_one() {
         let mut variables = Variables::from([("OPENBLAS_CORETYPE".to_owned(), "Zen".to_owned())]);
         add_training(&mut variables, &TrainSpec::new());
-        assert!(!variables.contains_key("OPENBLAS_CORETYPE"));
+        assert_eq!(variables["OPENBLAS_CORETYPE"], "Zen");
+        let train = TrainSpec { openblas_coretype: "Haswell".to_owned(), ..TrainSpec::new() };
+        add_training(&mut variables, &train);
+        assert_eq!(variables["OPENBLAS_CORETYPE"], "Haswell");
     }
 
     #[test]
