@@ -2,12 +2,11 @@
 
 use std::path::PathBuf;
 
-use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::failure::Failure;
 use structopt::StructOpt;
 
 use super::home::Home;
 use super::record::{Machine, Ports, Stage};
-use super::settings;
 
 // Flattened into commands; see `Global`.
 #[derive(Clone, Debug, StructOpt)]
@@ -53,27 +52,6 @@ impl MachineFlags {
 
     pub(super) fn given_address(&self) -> Option<String> {
         self.address.as_ref().map(|address| address.trim_matches(['[', ']']).to_owned())
-    }
-
-    /// Fails if a flag would change a machine that is set up, because it would have no effect.
-    pub(super) fn check_same(&self, home: &Home, machine: &Machine) -> Result<()> {
-        let worker = settings::read_worker(home)?;
-        let differs = |key: &str, given: Option<&str>| {
-            given.is_some() && given != worker.get(key).and_then(toml::Value::as_str)
-        };
-        let python = self.python.as_deref().map(super::python::given).transpose()?;
-        let changes = [
-            ("--address", self.given_address().is_some_and(|it| it != machine.address)),
-            ("--ports", self.ports.is_some_and(|it| it != machine.ports)),
-            ("--name", differs("node_id", self.name.as_deref())),
-            ("--python", differs("python", python.as_deref().and_then(|it| it.to_str()))),
-            ("--cloud-provider", differs("cloud_provider", self.cloud_provider.as_deref())),
-            ("--region", differs("region", self.region.as_deref())),
-        ];
-        match changes.iter().find(|(_, is_changed)| *is_changed) {
-            Some((flag, _)) => Err(set_up_otherwise(home, flag)),
-            None => Ok(()),
-        }
     }
 }
 

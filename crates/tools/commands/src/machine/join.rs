@@ -11,7 +11,7 @@ use super::flags::MachineFlags;
 use super::home::Home;
 use super::record::Machine;
 use super::up::{Event, prepare, report, resume};
-use super::{line, network, replica, service, worker};
+use super::{line, network, replica, service, settings, worker};
 use crate::cluster::node::is_gone;
 use crate::context::{Context, connect};
 use crate::global_options::Global;
@@ -157,7 +157,7 @@ fn promote(
         process: None,
         ..before.clone()
     };
-    flags.check_same(daemon.home, &promoted)?;
+    settings::check_same(daemon.home, &promoted, flags)?;
     let client = invitation.connect(&context.global)?;
     if promoted.is_service {
         service::prepare(daemon.home)?;
@@ -188,7 +188,7 @@ fn join_again(
     flags: &MachineFlags,
     invitation: &Invitation,
 ) -> Result<()> {
-    flags.check_same(daemon.home, &daemon.machine)?;
+    settings::check_same(daemon.home, &daemon.machine, flags)?;
     let client = invitation.connect(&context.global)?;
     daemon.stop()?;
     worker::join(&mut daemon, &client, &invitation.file)?;

@@ -39,9 +39,26 @@ pub(super) fn choose(home: &Home, named: Option<&Path>, output: Output) -> Resul
     let environment = home.path(PYTHON);
     output.note(format_args!("installing the Python package into {}", environment.display()));
     run(Command::new(python).args(["-m", "venv", "--system-site-packages"]).arg(&environment))?;
-    let python = environment.join("bin/python");
-    run(Command::new(&python).args(["-m", "pip", "install", "--quiet"]).arg(wheel))?;
-    Ok(python)
+    install(home, &wheel)?;
+    Ok(own_python(home))
+}
+
+/// If `choose` has made an environment, this gives it the package of the installed release. pip
+/// does nothing if it has that version.
+pub(super) fn upgrade(home: &Home) -> Result<()> {
+    let program = std::env::current_exe().unwrap_or_default();
+    match packaged_wheel(&program) {
+        Some(wheel) if own_python(home).exists() => install(home, &wheel),
+        _ => Ok(()),
+    }
+}
+
+fn own_python(home: &Home) -> PathBuf {
+    home.path(PYTHON).join("bin/python")
+}
+
+fn install(home: &Home, wheel: &Path) -> Result<()> {
+    run(Command::new(own_python(home)).args(["-m", "pip", "install", "--quiet"]).arg(wheel))
 }
 
 fn packaged_wheel(program: &Path) -> Option<PathBuf> {

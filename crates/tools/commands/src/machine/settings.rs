@@ -5,7 +5,7 @@ use std::path::Path;
 use raftgrid_terminal::failure::{Failure, Result};
 use toml::{Table, toml};
 
-use super::flags::MachineFlags;
+use super::flags::{MachineFlags, set_up_otherwise};
 use super::home::{
     CERTIFICATES, Home, REPLICA_DATA, REPLICA_SETTINGS, SECRETS_KEY, WORKER_DATA, WORKER_SETTINGS,
 };
@@ -85,8 +85,25 @@ pub(super) fn write_replica(
     home.write(REPLICA_SETTINGS, &format!("{HEAD}{table}"))
 }
 
-pub(super) fn read_worker(home: &Home) -> Result<Table> {
-    read(home, WORKER_SETTINGS)
+/// Fails if a flag would change a machine that is set up, because it would have no effect.
+pub(super) fn check_same(home: &Home, machine: &Machine, flags: &MachineFlags) -> Result<()> {
+    let worker = read(home, WORKER_SETTINGS)?;
+    let differs = |key: &str, given: Option<&str>| {
+        given.is_some() && given != worker.get(key).and_then(toml::Value::as_str)
+    };
+    let python = flags.python.as_deref().map(super::python::given).transpose()?;
+    let changes = [
+        ("--address", flags.given_address().is_some_and(|it| it != machine.address)),
+        ("--ports", flags.ports.is_some_and(|it| it != machine.ports)),
+        ("--name", differs("node_id", flags.name.as_deref())),
+        ("--python", differs("python", python.as_deref().and_then(|it| it.to_str()))),
+        ("--cloud-provider", differs("cloud_provider", flags.cloud_provider.as_deref())),
+        ("--region", differs("region", flags.region.as_deref())),
+    ];
+    match changes.iter().find(|(_, is_changed)| *is_changed) {
+        Some((flag, _)) => Err(set_up_otherwise(home, flag)),
+        None => Ok(()),
+    }
 }
 
 /// Returns the timing of this machine's replica.

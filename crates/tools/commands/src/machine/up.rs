@@ -72,7 +72,7 @@ pub(super) fn resume(
     mut daemon: Daemon<'_>,
     flags: &MachineFlags,
 ) -> Result<()> {
-    flags.check_same(daemon.home, &daemon.machine)?;
+    settings::check_same(daemon.home, &daemon.machine, flags)?;
     if flags.service && !daemon.machine.is_service {
         service::prepare(daemon.home)?;
         daemon.stop()?;
@@ -84,6 +84,9 @@ pub(super) fn resume(
         _ if daemon.is_running() => Event::None,
         _ => Event::Started,
     };
+    if event == Event::Started {
+        python::upgrade(daemon.home)?;
+    }
     match daemon.machine.replica_id {
         Some(_) => replica::complete(&mut daemon)?,
         None => daemon.start()?,
