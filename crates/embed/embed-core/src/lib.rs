@@ -12,6 +12,7 @@
 //! | `applier`, `entries`, `sessions`, `members` | what a committed entry does |
 //! | `clock`, `timers`, `timekeeper` | cluster time, and what happens at a time |
 
+#![deny(missing_docs)]
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod applier;

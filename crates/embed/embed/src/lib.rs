@@ -38,6 +38,8 @@
 //! crashes and partitions. docs/tutorial/replicate-your-own-service.md walks through a whole
 //! program. `examples/work_queue.rs` has a queue with leases, which waits for changes and timers.
 
+#![deny(missing_docs)]
+
 mod backup;
 mod config;
 mod error;

@@ -22,6 +22,7 @@ pub struct AccessFile {
     pub endpoints: Vec<String>,
     /// `None`: the client ports have no TLS.
     pub trust: Option<Trust>,
+    /// Proves who the caller is. Without TLS, it is sent only to loopback addresses.
     pub token: Option<Token>,
     /// A file with the token, instead of `token`. Another program can keep a fresh JWT there.
     pub token_file: Option<PathBuf>,
@@ -31,25 +32,37 @@ pub struct AccessFile {
 #[derive(Debug, thiserror::Error)]
 #[error("failed to use the access file {name}: {cause}")]
 pub struct AccessFileError {
+    /// The file's path.
     pub name: String,
+    /// What is wrong with the file.
     pub cause: AccessProblem,
 }
 
 /// What is wrong with an access file.
 #[derive(Debug, thiserror::Error)]
 pub enum AccessProblem {
+    /// The file can't be read.
     #[error(transparent)]
     Unreadable(#[from] std::io::Error),
+    /// The file isn't a JSON object with the known fields.
     #[error("line {line} is not the JSON of `gridctl user add` or `gridctl node invite --out`")]
-    NotJson { line: usize },
+    NotJson {
+        /// Counts from 1.
+        line: usize,
+    },
+    /// The list of endpoints is empty, or has something else than host:port.
     #[error("`endpoints` must be a list of HOST:PORT")]
     Endpoints,
+    /// The authority or the cluster's name is invalid.
     #[error(transparent)]
     Trust(#[from] TrustError),
+    /// The token is empty, too long, or has spaces.
     #[error(transparent)]
     Token(#[from] MalformedToken),
+    /// A worker got the token of a user or of another worker to join with.
     #[error("its token is not an invitation; get one with `gridctl node invite --out FILE`")]
     NoInvitation,
+    /// The identity file of a worker lacks its name.
     #[error("it has no `node_id`; delete it, and start the worker with --join")]
     NoNodeId,
 }

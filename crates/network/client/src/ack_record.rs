@@ -8,16 +8,21 @@ use serde::{Deserialize, Serialize};
 /// the writer leaves out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AckRecord {
+    /// The job's name.
     pub job: String,
     /// Tells jobs with the same name apart. 0 if the gradient didn't reach the ledger.
     pub job_created_at_ms: i64,
+    /// Counts from 0.
     pub round: u64,
+    /// Counts from 0.
     pub shard: u32,
     /// The BLAKE3 of the gradient, in hex.
     pub digest: String,
+    /// The id of the trainer's task.
     pub task: String,
     /// The lease epoch. A later attempt of the task has a higher one.
     pub epoch: u64,
+    /// What the cluster answered.
     pub outcome: RecordedOutcome,
     /// Log position of the accepted gradient.
     pub position: u64,
@@ -31,11 +36,17 @@ pub struct AckRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum RecordedOutcome {
+    /// The gradient is in the ledger.
     Accepted,
+    /// The ledger has this shard's gradient already.
     Duplicate,
+    /// The gradient came too late to count.
     Stale,
+    /// The gradient is invalid.
     Rejected,
+    /// It differs from another computation of the same step.
     Mismatch,
+    /// The worker holds it, and it counts when its round is committed.
     Offered,
 }
 

@@ -18,6 +18,7 @@ use crate::call::{Client, request_id};
 use crate::error::ClientError;
 use crate::stream::{ReadSeek, read_chunk};
 
+/// How a file becomes an artifact.
 #[derive(Clone, Debug, Default)]
 pub struct Upload {
     /// Name, or "" for none.
@@ -34,9 +35,12 @@ pub struct Upload {
     pub algorithm: Algorithm,
 }
 
+/// What the cluster knows about a stored file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ArtifactHead {
+    /// A decimal number that is never used again.
     pub artifact_id: String,
+    /// The size of the file, without redundancy.
     pub total_bytes: u64,
     /// SHA-256. It is empty for gradients, updates and states.
     pub digest: Vec<u8>,

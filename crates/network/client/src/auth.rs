@@ -9,6 +9,7 @@ use crate::call::{Client, all_pages, request_id};
 use crate::error::ClientError;
 
 impl Client {
+    /// Returns the user, role and kind of proof that the cluster sees in this client's calls.
     pub fn whoami(&self) -> Result<CallerIdentity, ClientError> {
         Ok(self.call(&WHOAMI, &WhoamiRequest::new(), self.config().timeout)?.take_identity())
     }
@@ -89,6 +90,7 @@ impl Client {
         Ok(self.call(&JOIN, &request, self.config().timeout)?.take_token())
     }
 
+    /// Returns all tokens and invitations, without their secrets. It needs an admin.
     pub fn list_tokens(&self) -> Result<Vec<TokenInfo>, ClientError> {
         let page = |page_token| {
             self.call(
@@ -100,6 +102,7 @@ impl Client {
         all_pages(page, |response| (response.tokens.into_vec(), response.next_page_token))
     }
 
+    /// Makes a token invalid for changes at once. Fails with `NotFound` for an unknown id.
     pub fn revoke_token(&self, token_id: &str) -> Result<(), ClientError> {
         let request = RevokeTokenRequest {
             token_id: token_id.to_owned(),
@@ -109,6 +112,7 @@ impl Client {
         self.call(&REVOKE_TOKEN, &request, self.config().timeout).map(drop)
     }
 
+    /// Replaces the quota of a group. A field that is 0 gets its default.
     pub fn set_quota(&self, group: &str, quota: GroupResources) -> Result<GroupInfo, ClientError> {
         let request = SetQuotaRequest {
             group: group.to_owned(),
@@ -118,6 +122,7 @@ impl Client {
         Ok(self.call(&SET_QUOTA, &request, self.config().timeout)?.take_group())
     }
 
+    /// Returns the groups that have a quota or use something, by name.
     pub fn list_groups(&self) -> Result<Vec<GroupInfo>, ClientError> {
         Ok(self
             .call(&LIST_GROUPS, &ListGroupsRequest::new(), self.config().timeout)?

@@ -116,6 +116,7 @@ impl Client {
         option.headers(headers.build())
     }
 
+    /// Returns the settings with which this client was made.
     pub fn config(&self) -> &ClientConfig {
         &self.inner.config
     }

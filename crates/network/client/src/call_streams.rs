@@ -38,6 +38,7 @@ struct Stream<Req, Resp> {
 }
 
 impl<Req: Message, Resp: Message> CallStreams<Req, Resp> {
+    /// Prepares calls of `rpc`. It opens no stream yet.
     pub fn new(client: Client, rpc: &'static Rpc<Req, Resp>) -> Self {
         Self { client, rpc, idle: Mutex::default(), open: Mutex::default() }
     }

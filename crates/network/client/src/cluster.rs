@@ -42,6 +42,7 @@ impl Client {
         states
     }
 
+    /// Returns the replicas, both voters and learners.
     pub fn members(&self) -> Result<Vec<Member>, ClientError> {
         let mut response =
             self.call(&CLUSTER_MEMBERS, &MembersRequest::new(), self.config().timeout)?;

@@ -9,6 +9,7 @@ use crate::endpoints::Endpoints;
 use crate::error::ClientError;
 use crate::limits::{ATTEMPT_TIMEOUT, CALL_TIMEOUT, FIRST_CHUNK, STREAM_TIMEOUT, TRANSFER_TIMEOUT};
 
+/// The endpoints, identity and timeouts of a client.
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
     /// host:port of one or more replicas. The client learns the others from answers.

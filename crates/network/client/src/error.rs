@@ -21,6 +21,7 @@ pub enum ClientError {
     Unavailable {
         /// The endpoints that were tried.
         endpoints: String,
+        /// How long the client has tried.
         waited_ms: u128,
         /// The last error.
         cause: String,
@@ -51,7 +52,12 @@ pub enum ClientError {
     Precondition(String),
     /// `REASON_IN_USE`. `needed_by` is `job ID`, `task ID` or `schedule ID`, unless there are many.
     #[error("the current state doesn't allow it: {cause}")]
-    InUse { cause: String, needed_by: String },
+    InUse {
+        /// The server's message.
+        cause: String,
+        /// What still needs the object.
+        needed_by: String,
+    },
     /// `REASON_AMBIGUOUS`. The name stands for several objects.
     #[error("the current state doesn't allow it: {0}")]
     Ambiguous(String),
@@ -63,7 +69,12 @@ pub enum ClientError {
     Full(String),
     /// `REASON_RATE_LIMITED`, and the wait doesn't fit into the time that the call has left.
     #[error("gave up waiting for a rate limit: {cause}")]
-    RateLimited { cause: String, retry_after: Duration },
+    RateLimited {
+        /// The server's message.
+        cause: String,
+        /// The wait that the server asks for.
+        retry_after: Duration,
+    },
     /// UNIMPLEMENTED.
     #[error("the server doesn't have this call: {0}; it may need an upgrade")]
     Unimplemented(String),

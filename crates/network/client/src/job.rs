@@ -10,6 +10,7 @@ use crate::error::ClientError;
 use crate::watch::JobWatch;
 
 impl Client {
+    /// Submits a job whose files are uploaded. A job with the same name and spec counts as success.
     pub fn submit_job(&self, spec: JobSpec) -> Result<SubmitJobResponse, ClientError> {
         let request = SubmitJobRequest {
             spec: Some(spec).into(),
@@ -30,6 +31,7 @@ impl Client {
         }
     }
 
+    /// Returns all jobs that the caller may read.
     pub fn list_jobs(&self) -> Result<Vec<Job>, ClientError> {
         all_pages(
             |token| {

@@ -19,6 +19,8 @@
 //!
 //! Don't call it on a gRPC completion thread: it would block. Only [`CallStreams`] doesn't.
 
+#![deny(missing_docs)]
+
 mod access_file;
 mod ack_record;
 mod artifact;

@@ -50,6 +50,7 @@ pub const RESUME_BYTES_MIN: u64 = 1 << 20;
 /// After a stream broke, the client waits for the replica as long as the upload has taken, within
 /// these bounds. Another replica could take the whole upload instead.
 pub const RESUME_WAIT_MIN: Duration = Duration::from_secs(1);
+/// The upper bound that belongs to [`RESUME_WAIT_MIN`].
 pub const RESUME_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Messages in flight, counted separately for writes and for reads. Further calls wait and share a

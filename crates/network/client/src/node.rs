@@ -20,6 +20,7 @@ impl Client {
         }
     }
 
+    /// Cordons or drains a node, or lets it take tasks again. Returns the changed node.
     pub fn set_node_eligibility(
         &self,
         node_id: &str,

@@ -11,6 +11,7 @@ impl Client {
         Ok(self.call(&QUEUE_PUT, &request, self.config().timeout)?.take_queue())
     }
 
+    /// Returns all queues, with their limits and what their tasks use.
     pub fn list_queues(&self) -> Result<Vec<Queue>, ClientError> {
         Ok(self
             .call(&QUEUE_LIST, &ListQueuesRequest::new(), self.config().timeout)?

@@ -18,6 +18,7 @@ impl Client {
         Ok(self.call(&PUT_SCHEDULE, &request, self.config().timeout)?.take_schedule())
     }
 
+    /// Fails with `NotFound` for an unknown id.
     pub fn get_schedule(&self, id: &str) -> Result<Schedule, ClientError> {
         let request = GetScheduleRequest { schedule_id: id.to_owned(), ..Default::default() };
         let mut response = self.call(&GET_SCHEDULE, &request, self.config().timeout)?;
@@ -28,6 +29,7 @@ impl Client {
         }
     }
 
+    /// Returns all schedules that the caller may read.
     pub fn list_schedules(&self) -> Result<Vec<Schedule>, ClientError> {
         all_pages(
             |token| {

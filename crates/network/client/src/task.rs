@@ -24,6 +24,7 @@ impl Client {
         })
     }
 
+    /// Fails with `NotFound` for an unknown id.
     pub fn get_task(&self, task_id: &str) -> Result<Task, ClientError> {
         Ok(self.describe_task(task_id)?.take_task())
     }
@@ -39,6 +40,7 @@ impl Client {
         }
     }
 
+    /// Returns one page. Pass its `next_page_token` in the next request.
     pub fn list_tasks(&self, request: &ListTasksRequest) -> Result<ListTasksResponse, ClientError> {
         self.call(&LIST_TASKS, request, self.config().timeout)
     }
@@ -63,6 +65,7 @@ impl Client {
         Ok(self.call(&SUSPEND_TASK, &request, self.config().timeout)?.take_task())
     }
 
+    /// Puts a suspended task back into the queue.
     pub fn resume_task(&self, task_id: &str) -> Result<Task, ClientError> {
         let request = ResumeTaskRequest {
             task_id: task_id.to_owned(),

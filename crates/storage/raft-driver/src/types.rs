@@ -46,7 +46,9 @@ pub struct HardState {
 /// Raft's configuration at some index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfState {
+    /// A commit needs a majority of them.
     pub voters: Vec<NodeId>,
+    /// They get the log, and have no vote.
     pub learners: Vec<NodeId>,
     /// Voters of the old configuration while two are active (joint consensus).
     pub voters_outgoing: Vec<NodeId>,
@@ -143,6 +145,7 @@ pub enum Role {
     Follower,
     /// Asks for votes or pre-votes.
     Candidate,
+    /// Takes the proposals, and replicates them.
     Leader,
 }
 
@@ -151,9 +154,11 @@ pub enum Role {
 pub struct Status {
     /// Id of this replica.
     pub node: NodeId,
+    /// A learner is a follower.
     pub role: Role,
     /// Whether this replica is a learner in its own configuration.
     pub learner: bool,
+    /// It rises with each election.
     pub term: Term,
     /// The leader that this replica knows, or 0.
     pub leader: NodeId,
