@@ -1,5 +1,4 @@
-// Limits what one connection can cost a gRPC server
-// (docs/explanation/decisions/0065-unauthenticated-clients.md).
+// Limits what one connection can cost a gRPC server (decision 0065).
 //
 // A connection belongs to an unauthenticated client until a handler reads a request of a method
 // that is not open. Handlers do that only after they have identified the caller. The server parses
