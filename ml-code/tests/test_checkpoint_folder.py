@@ -362,7 +362,16 @@ def test_a_worker_that_is_root_reads_and_writes_as_the_task_s_user(cluster, publ
     worker(grid, "root", *own, folder=public_folder, has_python=False)
 
     def run(name, path, line):
-        flags = ["--id", name, "--max-retries", 1, "--checkpoints", path, "--checkpoint-marker", "*"]
+        flags = [
+            "--id",
+            name,
+            "--max-retries",
+            1,
+            "--checkpoints",
+            path,
+            "--checkpoint-marker",
+            "*",
+        ]
         return grid.run("task", "run", *flags, "--", "sh", "-c", line, check=False)
 
     line = "cat out/a && echo 2 >out/a || { mkdir out; echo 1 >out/a; exit 1; }"

@@ -51,7 +51,17 @@ def test_a_long_task_keeps_its_lease_and_that_of_a_killed_agent_moves(cluster, s
         agents[name] = spawn("-c", WITH_LONG_TASK, name, running.endpoints(), cwd=EXAMPLE)
         data = f'{{"started": "{tmp_path / name}", "go": "{tmp_path / "go"}"}}'
         running.run(
-            "task", "run", "-d", "--max-retries", "3", "--type", "long", "--id", name, "--data", data
+            "task",
+            "run",
+            "-d",
+            "--max-retries",
+            "3",
+            "--type",
+            "long",
+            "--id",
+            name,
+            "--data",
+            data,
         )
         until((tmp_path / name).exists)
     agents["dies"].kill()

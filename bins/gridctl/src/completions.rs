@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn nouns_verbs_flags_and_values_are_completed() {
-        assert_eq!(next("jo"), ["job"]);
+        assert_eq!(next("jo"), ["join", "job"]);
         assert_eq!(next("job re"), ["retry", "rerun", "resume", "results", "replay"]);
         assert_eq!(next("-o json --dir job job wa"), ["watch", "wait"], "values are no verbs");
         assert_eq!(next("task ls --sta"), ["--status"]);

@@ -50,8 +50,8 @@ def test_a_training_that_fails_stops_and_ends_continues_to_the_bits_of_a_whole_o
     (tmp_path / "targets.txt").write_text("1 2 3 5 8 13 21")
     grid.run("artifact", "push", tmp_path / "targets.txt", "targets")
     flags = (
-        "--shards 2 --trainers 2 --max-retries 0 --input targets.txt=targets --set train.config.lr=0.1 "
-        "--outputs last.txt"
+        "--shards 2 --trainers 2 --max-retries 0 --input targets.txt=targets "
+        "--set train.config.lr=0.1 --outputs last.txt"
     )
 
     def code(fail=None, stop=None):

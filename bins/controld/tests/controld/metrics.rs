@@ -114,7 +114,7 @@ fn readiness_needs_a_leader_and_free_disk_space() {
 
     let config = cluster.dir.path().join("no-room.toml");
     // No disk has so many free bytes.
-    std::fs::write(&config, "[disk]\nlow_water_bytes = 1125899906842624\n").unwrap();
+    std::fs::write(&config, "[disk]\nlow_water_bytes = '1PiB'\n").unwrap();
     cluster.kill(0);
     let mut command = cluster.command(0);
     command.arg("--config").arg(&config);

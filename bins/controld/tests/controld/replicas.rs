@@ -243,7 +243,7 @@ fn a_failed_start_prints_one_line_with_the_cause_and_loses_nothing() {
         "--raft-addr",
         "127.0.0.1:0",
     ]);
-    refused(&cluster, "other-node", &mut other_node, &["controld-1", "node"]);
+    refused(&cluster, "other-node", &mut other_node, &["controld-1", "not to replica 2"]);
 
     let mut other_cluster = cluster.command(0);
     other_cluster.args(["--cluster-name", "another"]);
@@ -280,7 +280,7 @@ fn replicas_with_a_full_disk_refuse_new_work_until_there_is_space() {
     cluster.client().submit_job(job).expect("a majority runs");
     let config = cluster.dir.path().join("no-room.toml");
     // No disk has so many free bytes, so every replica is below its limit.
-    std::fs::write(&config, "[disk]\nlow_water_bytes = 1125899906842624\n").unwrap();
+    std::fs::write(&config, "[disk]\nlow_water_bytes = '1PiB'\n").unwrap();
     for at in 0..3 {
         cluster.kill(at);
     }

@@ -96,7 +96,7 @@ fn names_have_versions_that_can_be_read_listed_and_deleted() {
 fn an_upload_beyond_a_storage_limit_is_refused_until_something_is_deleted() {
     let folder = tempfile::tempdir().expect("a folder");
     let config = folder.path().join("controld.toml");
-    std::fs::write(&config, "[artifacts]\nbytes_max = 1000000\nprincipal_bytes_max = 4000000\n")
+    std::fs::write(&config, "[artifacts]\nbytes_max = '1MB'\nprincipal_bytes_max = '4MB'\n")
         .expect("writable");
     let cluster = Cluster::start_steady(3, &["--config", config.to_str().expect("UTF-8")]);
     let usage = |owner: &str| {

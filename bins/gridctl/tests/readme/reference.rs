@@ -5,10 +5,14 @@ use std::process::Command;
 
 use crate::markdown::read;
 
-/// Everything that a program's help texts say, those of its commands included.
 fn help(program: &Path, words: &[String]) -> String {
     let output = Command::new(program).args(words).arg("--help").output().expect("it starts");
-    let mut text = String::from_utf8(output.stdout).expect("UTF-8");
+    String::from_utf8(output.stdout).expect("UTF-8")
+}
+
+/// Returns the help texts of a command of gridctl, and of all commands below it.
+fn help_with_commands(program: &Path, words: &[String]) -> String {
+    let mut text = help(program, words);
     // The commands are the indented names below a title, unless that is the usage or the options.
     let lists = text
         .split("\n\n")
@@ -18,7 +22,7 @@ fn help(program: &Path, words: &[String]) -> String {
     let names: Vec<String> =
         rows.filter_map(|row| row.split_whitespace().next()).map(str::to_owned).collect();
     for name in names.into_iter().filter(|name| name != "help") {
-        text.push_str(&help(program, &[words, &[name]].concat()));
+        text.push_str(&help_with_commands(program, &[words, &[name]].concat()));
     }
     text
 }
@@ -27,9 +31,11 @@ fn help(program: &Path, words: &[String]) -> String {
 fn the_text_of_the_reference_names_no_unknown_flag() {
     let document = read("docs/reference/gridctl.md");
     let gridctl = Path::new(env!("CARGO_BIN_EXE_gridctl"));
-    let known: Vec<String> = ["gridctl", "controld", "workerd"]
-        .map(|name| help(&gridctl.with_file_name(name), &[]))
-        .into();
+    let known = [
+        help_with_commands(gridctl, &[]),
+        help(&gridctl.with_file_name("controld"), &[]),
+        help(&gridctl.with_file_name("workerd"), &[]),
+    ];
     let word = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     let flags = |text: &str| -> Vec<String> {
         let words = text.split(|c| !word(c)).filter(|flag| {

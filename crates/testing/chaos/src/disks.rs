@@ -125,6 +125,6 @@ fn injected(rule: &str) -> Vec<String> {
 
 /// Writes a configuration file for replicas on these disks.
 pub fn settings(path: &Path) -> Result<()> {
-    let text = format!("[disk]\nlow_water_bytes = {LOW_WATER_BYTES}\n");
+    let text = format!("[disk]\nlow_water_bytes = '{LOW_WATER_BYTES}B'\n");
     std::fs::write(path, text).with_context(|| format!("failed to write {}", path.display()))
 }

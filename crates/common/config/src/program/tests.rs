@@ -104,8 +104,8 @@ fn an_empty_flag_unsets_a_key_of_the_file() {
 
 #[test]
 fn a_repeated_flag_replaces_the_value_unless_it_is_repeatable() {
-    let line = "--raft_id 1 --node-id 2 --peers a --peers b,c --size 64KiB --size 1,2 --join -- \
-                run --join";
+    let line = "--raft_id 1 --node-id 2 --peers a --peers b,c --size 64KiB --size 1B,2B --join \
+                -- run --join";
     let Invocation { settings, command, .. } = invocation(line, None, &[]);
     assert_eq!((settings.node_id, settings.join), (2, true));
     assert_eq!(settings.peers, ["b", "c"]);
@@ -131,7 +131,7 @@ fn each_error_is_one_line_that_calls_the_key_as_its_source_does() {
             None,
             "(flag): invalid duration \"64KiB\" (example: 90s)",
         ),
-        ("--node-id 1 --size 1,much", None, "`sizes` = `1,much` (flag): `much`: invalid size"),
+        ("--node-id 1 --size 0,much", None, "`sizes` = `0,much` (flag): `much`: invalid size"),
     ] {
         let error = error(line, file);
         assert!(error.contains(expected) && !error.contains('\n'), "{line} {file:?}: {error}");

@@ -188,7 +188,7 @@ fn each_mistake_is_one_line_that_names_its_place() {
         (format!("{command}nam = \"a\"\n"), "unknown field `nam`, expected one of `name`, `type`"),
         (
             format!("{command}task.memroy = 3\n"),
-            "unknown field `memroy`, expected one of `cpu`, `memory`",
+            "unknown field `memroy`, expected one of `cpus`, `memory`",
         ),
         (format!("{command}task.gpus = -1\n"), "integer `-1`, expected u32 in `task.gpus`"),
         (

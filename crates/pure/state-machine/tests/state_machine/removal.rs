@@ -43,7 +43,7 @@ fn a_removed_job_leaves_nothing_behind() {
         [world.assign(&trainer(JOB, 0), "node-a"), world.assign(&trainer(JOB, 1), "node-b")];
     let model = world.begin(JOB, "model", "m0");
     world.ok(model_0(JOB, epochs[0], model, "m0"));
-    assert!(world.must(remove(JOB), Outcome::PRECONDITION).message.contains("cancel it first"));
+    assert!(world.must(remove(JOB), Outcome::PRECONDITION).message.contains("has not ended"));
     for round in 0..3 {
         world.whole_round(JOB, round, epochs[0]);
     }

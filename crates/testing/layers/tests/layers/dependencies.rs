@@ -433,8 +433,8 @@ fn an_embedder_compiles_nothing_of_tasks_or_training() {
     }
     found.sort();
     let found: Vec<&str> = found.iter().map(|name| short(name)).collect();
-    let expected = "base crashpoint embed embed-core grpc raft-driver store store-rocks \
-                    telemetry transport transport-proto";
+    let expected = "backup-files base crashpoint embed embed-core grpc os raft-driver store \
+                    store-rocks telemetry transport transport-proto";
     assert_eq!(found.join(" "), expected);
 }
 

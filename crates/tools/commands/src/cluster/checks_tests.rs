@@ -156,7 +156,7 @@ fn missing_metrics_are_unknown_and_hide_no_problem() {
     survey.replicas[0].metrics = Err(NoAnswer("refused".to_owned()));
     assert_eq!(
         with_status(&survey, Status::Unknown),
-        ["clocks", "disks", "artifacts", "certificates", "access", "limits"]
+        ["clocks", "disks", "artifacts", "certificates", "access", "secrets", "limits"]
     );
     finds("disks", "replica 3 refuses new data", |it| {
         it.replicas[2].metrics = Err(NoAnswer("refused".to_owned()));

@@ -282,8 +282,8 @@ mod tests {
     #[test]
     fn trainers_get_the_flags_of_a_task_and_the_keys_of_a_job_file() {
         let line = "train src/lib.rs --name a --shards 2 --trainers 2 --rounds 3 --gpus 1 \
-                    --require zone=a --max-retries 0 --input data.bin=tokens --set task.cpus=2 --set \
-                    train.config.lr=0.5 -- --fast";
+                    --require zone=a --max-retries 0 --input data.bin=tokens --set task.cpus=2 \
+                    --set train.config.lr=0.5 -- --fast";
         let args = Train::from_iter_safe(line.split_whitespace()).expect("it is well formed");
         let spec = job_file(&args).expect("it is complete").spec;
         let task = spec.get_task();

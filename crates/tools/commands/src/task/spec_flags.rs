@@ -13,7 +13,7 @@ use super::placement::Placement;
 // Flattened into commands; see `Global`.
 #[derive(Clone, Debug, Default, StructOpt)]
 pub struct SpecFlags {
-    /// Python packages [default: the folder's uv.lock, pyproject.toml or requirements.txt]
+    /// Packages [default: the folder's uv.lock, pyproject.toml or requirements.txt]
     #[structopt(long, parse(from_os_str), value_name = "FILE")]
     pub requirements: Option<PathBuf>,
     /// Run in this container image, with the node's podman or apptainer
