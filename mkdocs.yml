@@ -98,6 +98,7 @@ nav:
       - Deploy:
           - how-to/deploy.md
           - how-to/deploy-across-clouds.md
+          - how-to/deploy-by-hand.md
           - how-to/run-on-slurm.md
           - how-to/run-on-kubernetes.md
           - how-to/run-on-skypilot.md
@@ -151,6 +152,8 @@ nav:
       - explanation/architecture.md
       - explanation/life-cycles.md
   - Internals:
+      - internals/README.md
+      - internals/find-your-way.md
       - internals/build.md
       - internals/tests.md
       - internals/add-a-command.md
@@ -159,7 +162,6 @@ nav:
       - internals/storage-format.md
       - internals/simulation.md
       - internals/fault-injection.md
-      - internals/crash-points.md
       - internals/run-the-campaigns.md
       - internals/campaigns.md
       - internals/dependencies.md

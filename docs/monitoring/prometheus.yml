@@ -1,4 +1,4 @@
-# Settings of Prometheus for the cluster of docs/how-to/deploy.md.
+# Settings of Prometheus for the cluster of docs/how-to/deploy-by-hand.md.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

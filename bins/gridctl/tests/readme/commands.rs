@@ -17,14 +17,11 @@ struct Page {
     check: fn(&Sandbox, &str),
 }
 
-const README: Page = Page {
-    path: "README.md",
+const KEYS: Page = Page {
+    path: "docs/tutorial/store-keys.md",
     needs_cluster: false,
-    check: |sandbox, printed| {
-        // The job has lost nothing, although its leader was killed.
-        assert_eq!((row(printed, "accepted"), row(printed, "lost")), ("360", "0"), "{printed}");
-        assert!(sandbox.path("model.safetensors").is_file());
-    },
+    // The read without a majority may still give the first value.
+    check: |_, printed| assert!(printed.contains("\nwelcome"), "{printed}"),
 };
 
 const TUTORIAL: Page = Page {
@@ -44,7 +41,7 @@ const TUTORIAL: Page = Page {
 };
 
 const DEPLOY: Page = Page {
-    path: "docs/how-to/deploy.md",
+    path: "docs/how-to/deploy-by-hand.md",
     needs_cluster: false,
     check: |sandbox, _| {
         for file in ["ca.pem", "ca-key.pem", "node-1.pem", "node-2-key.pem", "node-3.pem"] {
@@ -90,7 +87,7 @@ macro_rules! pages {
 }
 
 pages! {
-    page_readme: README,
+    page_keys: KEYS,
     page_tutorial: TUTORIAL,
     page_deploy: DEPLOY,
     page_backups: BACKUPS,
@@ -210,35 +207,4 @@ fn every_command_is_run_or_has_known_verbs_and_flags() {
             inline_code(&page).iter().for_each(|code| check_usage(&page, code));
         }
     }
-}
-
-/// The parts that the script leaves to the reader: a model, data and a gradient.
-const PRELUDE: &str = "\
-import numpy as np
-data = np.random.default_rng(7).uniform(-1.0, 1.0, (64, 2)).astype(np.float32)
-def make_params(seed):
-    return {'w': np.random.default_rng(seed).uniform(-1.0, 1.0, 2).astype(np.float32)}
-def gradient(params, data, shard, num_shards, seed):
-    rows = data[shard::num_shards]
-    error = rows @ params['w'] - rows.sum(axis=1)
-    gradient = (rows.T @ error / len(rows)).astype(np.float32)
-    return {'w': gradient}, len(rows), {'loss': float(np.mean(error ** 2))}
-";
-
-#[test]
-#[ignore = "needs the Python packages of `make test`"]
-fn the_script_of_the_readme_runs_alone_and_unchanged_on_a_cluster() {
-    let sandbox = Sandbox::new(&python());
-    let script = blocks("README.md")
-        .into_iter()
-        .find(|block| block.language == "python")
-        .expect("it has a script");
-    sandbox.write("work/train.py", &format!("{PRELUDE}{}", script.text));
-    let alone = sandbox.run(".venv/bin/python work/train.py");
-    assert!(alone.contains("round 20/20"), "{alone}");
-    sandbox.run("gridctl dev up --replicas 1 --workers 1 --detach");
-    let train =
-        "gridctl train work/train.py --name readme --shards 2 --trainers 1 --rounds 3 --watch";
-    let watched = sandbox.run(train);
-    assert!(watched.contains("round 3/3"), "{watched}");
 }

@@ -26,11 +26,8 @@ const NOT_RUN: &[&str] = &[
     "systemctl ",
     // They need another machine, a bucket or GPUs.
     "aws ",
-    "cd raftgrid",
     "gridctl flower run my-app",
     "gridctl torchrun --nnodes 2 --nproc-per-node 8 ",
-    "scp ",
-    "ssh ",
     "torchrun ",
     // Not every machine has it.
     "openssl rand ",
@@ -39,7 +36,7 @@ const NOT_RUN: &[&str] = &[
     "/opt/raftgrid/bin/pip ",
     "pip ",
     "python3 -m venv ",
-    "venv/bin/pip ",
+    "source .venv/",
     // Builds, benchmarks and campaigns take minutes.
     "cargo ",
     "cp ../../Cargo.lock ",
@@ -48,8 +45,9 @@ const NOT_RUN: &[&str] = &[
     "target/release/raftgrid-chaos ",
 ];
 
-/// Pages that need a cloud, or what the campaign `platforms` starts.
+/// Pages that need a cloud, or what the campaigns `platforms` and `machines` start.
 const ON_PLATFORMS: &[&str] = &[
+    "docs/how-to/deploy-across-clouds.md",
     "docs/how-to/run-on-kubernetes.md",
     "docs/how-to/run-on-skypilot.md",
     "docs/how-to/run-on-slurm.md",
@@ -76,7 +74,9 @@ macro_rules! scenarios {
 }
 
 scenarios! {
+    readme: "README.md",
     deploy: "docs/how-to/deploy.md",
+    deploy_by_hand: "docs/how-to/deploy-by-hand.md",
     goodput: "docs/how-to/raise-the-goodput.md",
     mirror_artifacts: "docs/how-to/mirror-artifacts.md",
     sites: "docs/how-to/train-across-sites.md",
@@ -102,6 +102,8 @@ struct Session {
     sandbox: Sandbox,
     commands: VecDeque<String>,
     background: Vec<Child>,
+    /// The folders of `gridctl up` and `gridctl join`.
+    machines: Vec<String>,
 }
 
 impl Session {
@@ -121,6 +123,35 @@ impl Session {
         self.replace("127.0.0.1:40051", &endpoints[0]);
         self.replace("10.0.0.1:40051,10.0.0.2:40051,10.0.0.3:40051", &endpoints.join(","));
         state
+    }
+
+    /// Runs `gridctl up` or `gridctl join` for a further machine, on loopback and without systemd.
+    /// The first machine has the default folder. Returns what the command printed.
+    fn start_machine(&mut self, command: &str) -> String {
+        let number = self.machines.len();
+        let folder =
+            if number == 0 { "data/raftgrid".to_owned() } else { format!("machine-{number}") };
+        let ports = ports::choose(3).expect("three ports are free");
+        let ports = Vec::from_iter(ports.iter().map(u16::to_string)).join(",");
+        let command = command.trim().replace(" --service", "");
+        self.machines.push(folder.clone());
+        self.succeed(&format!(
+            "{command} --dir {folder} --name machine-{number} --address 127.0.0.1 --ports {ports}"
+        ))
+    }
+
+    /// Runs the next command, which is `gridctl up`. Returns its line for workers.
+    fn up(&mut self) -> String {
+        let up = self.take("gridctl up");
+        let printed = self.start_machine(&up);
+        let line = printed.lines().find(|line| line.starts_with("gridctl join "));
+        line.expect("it prints a line").to_owned()
+    }
+
+    /// Runs `line` in place of the next command, which only shows its beginning.
+    fn join(&mut self, line: &str) {
+        self.take("gridctl join");
+        self.start_machine(line);
     }
 
     /// Writes the `python` block of a page that begins with `# FILE`.
@@ -200,6 +231,9 @@ impl Drop for Session {
             let _ = child.kill();
             let _ = child.wait();
         }
+        for folder in &self.machines {
+            self.output(&format!("gridctl down --dir {folder}"));
+        }
         if std::thread::panicking() {
             println!("{}", self.log());
         }
@@ -211,6 +245,7 @@ fn run_scenario(page: &str, scenario: Scenario) {
         sandbox: Sandbox::new(&python()),
         commands: runnable_commands(page),
         background: Vec::new(),
+        machines: Vec::new(),
     };
     scenario(&mut session);
     assert!(
@@ -279,13 +314,14 @@ fn torchrun(session: &mut Session) {
 }
 
 /// Runs one replica with the page's settings, and one worker.
-fn deploy(session: &mut Session) {
-    let page = "docs/how-to/deploy.md";
+fn deploy_by_hand(session: &mut Session) {
+    let page = "docs/how-to/deploy-by-hand.md";
     let certs = blocks(page)
         .into_iter()
         .find(|block| block.language == "sh")
         .expect("it makes certificates");
     session.succeed(&certs.commands()[0]);
+    session.sandbox.write("certs/secrets.key", &"random".repeat(6));
     let [raft, client] = free_addresses();
     let local = [
         ("/etc/raftgrid/join", "join"),
@@ -451,27 +487,32 @@ fn replace_a_replica(session: &mut Session) {
     });
 }
 
+fn readme(session: &mut Session) {
+    let line = session.up();
+    session.join(&line);
+}
+
+fn deploy(session: &mut Session) {
+    session.up();
+    let for_replica = session.run("gridctl member invite");
+    session.join(&for_replica);
+    let for_workers = session.run("gridctl node invite");
+    session.start_machine(&for_workers);
+    let doctor = session.take("gridctl cluster doctor");
+    // It asks each replica only once, with a short timeout.
+    session.repeat_until(&doctor, |checks| checks.contains("3 of 3 are healthy"));
+    session.run("gridctl user add");
+}
+
+/// The workers have the script's packages. The campaign `machines` lets the job bring them.
 fn add_a_second_machine(session: &mut Session) {
     session.write_script("docs/tutorial/train-your-own-model.md", "my-model/train.py");
-    let [raft, client] = free_addresses();
-    session.sandbox.export(&format!("export RAFTGRID_RAFT_ADDR={raft} RAFTGRID_HTTP_ADDR=off"));
-    session.replace("10.0.0.1:40051", &format!("{client} --client-tls"));
-    session.replace("~/", "\"$PWD\"/home/");
-    session.replace("./workerd", "workerd");
-    session.replace("/venv/", "/.venv/");
     session.replace("--rounds 300", "--rounds 10");
-    session.run("gridctl cluster certs");
-    session.start("controld");
-    log_in(session);
-    session.run("gridctl node invite");
-    session.start("workerd --node-id first");
-    session.start("workerd --node-id second");
-    let list = session.take("gridctl node ls");
-    session.repeat_until(&list, |nodes| {
-        nodes.split_whitespace().filter(|word| *word == "healthy").count() == 2
-    });
+    let line = session.up();
+    session.join(&line);
+    assert!(session.run("gridctl status").contains("2 of 2 healthy"));
+    session.take("echo scikit-learn");
     session.run("gridctl train");
-    session.run("gridctl job describe");
     let audit = session.run("gridctl job audit");
     assert_eq!((row(&audit, "accepted"), row(&audit, "lost")), ("40", "0"), "{audit}");
 }

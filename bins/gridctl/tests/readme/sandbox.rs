@@ -70,6 +70,7 @@ impl Sandbox {
             .env_remove("RAFTGRID_ENDPOINTS")
             .env_remove("RAFTGRID_ACCESS")
             .env("XDG_CONFIG_HOME", self.folder.path())
+            .env("XDG_DATA_HOME", self.folder.path().join("data"))
             .env_remove("VIRTUAL_ENV")
             .env("PYTHONPATH", self.path("ml-code/src"))
             // As on a worker, so that a script computes the same bits alone.

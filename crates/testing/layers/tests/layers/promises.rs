@@ -1,4 +1,4 @@
-//! The README and SECURITY.md name a test for each promise. These tests must exist.
+//! The architecture and SECURITY.md name a test for each promise. These tests must exist.
 
 use std::fs;
 
@@ -12,7 +12,7 @@ const WORDS_MIN: usize = 5;
 fn each_test_that_a_promise_names_exists() {
     let read = |path| fs::read_to_string(path).expect("a text file can be read");
     let sources: String = ["rs", "py"].into_iter().flat_map(files_with).map(read).collect();
-    for page in ["README.md", "SECURITY.md"] {
+    for page in ["docs/explanation/architecture.md", "SECURITY.md"] {
         let text = read(root().join(page));
         let is_name = |code: &&str| !code.contains(' ') && code.split('_').count() >= WORDS_MIN;
         let names: Vec<&str> = text.split('`').filter(is_name).collect();
