@@ -7,10 +7,12 @@
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES};
 use std::sync::Arc;
 
+use raftgrid_proto::v1::Consistency;
 use raftgrid_replica::ports::{Algorithm, CallError, Caller, Download, Purpose, Uploaded};
 use raftgrid_rpc::chunk::{ChunkError, chunk_buffer};
 use sha2::{Digest, Sha256};
 
+use crate::calls::read;
 use crate::context::Context;
 use crate::failure::{Answer, Failure, invalid};
 use crate::resources::resumable_uploads::{Key, PartialUpload, Progress};
@@ -101,6 +103,11 @@ pub(crate) async fn receive<C: UploadChunk>(
     let key = key_of(&context.caller, &first);
     let head = first.head(context)?;
     check_head(&head)?;
+    if matches!(&head.purpose, Purpose::Gradient(meta) if meta.lease_epoch == 0) {
+        // Its round is that of the model that the sender got last. A follower may not have applied
+        // that yet.
+        read(core, Consistency::LINEARIZABLE).await?;
+    }
     // Without size and digest, two different uploads could have the same key.
     let key = key.filter(|_| head.checked && head.total_bytes.is_some() && head.has_digest());
     if let Some(key) = key.filter(|_| chunk.data.is_empty()) {
