@@ -126,8 +126,8 @@ bench-%: release .venv-integrations/.made ## Run benches/python/NAME.py with BEN
 
 DIST ?= $(TARGET)/dist
 package: SYSTEM_DEPS += --package
-package: release ## Build Debian packages, a wheel and a container image into target/dist
-	sh scripts/package/build.sh '$(TARGET)/release' '$(DIST)'
+package: release site ## Build the files of a release into target/dist
+	sh scripts/package/build.sh '$(TARGET)/release' '$(TARGET)/site' '$(DIST)'
 
 package-test: SYSTEM_DEPS := --package-test
 package-test: package ## Install each package in a clean Debian and train there; needs root

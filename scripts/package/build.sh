@@ -1,16 +1,18 @@
 #!/bin/sh
-# Builds Debian packages, a Python wheel and a container image from the same programs.
+# Builds the files of a release: Debian packages, wheels, an image, the source and the site.
 # Needs Debian and the tools of `system-deps.sh --package`. Downloads the contents of the image.
-# usage: build.sh PROGRAMS OUTPUT
+# usage: build.sh PROGRAMS SITE OUTPUT
 #   PROGRAMS  folder with controld, workerd and gridctl
+#   SITE      folder with the rendered docs
 #   OUTPUT    folder for the results; it replaces those of earlier builds
 set -eu
-[ $# = 2 ] || { echo 'usage: build.sh PROGRAMS OUTPUT' >&2; exit 2; }
+[ $# = 3 ] || { echo 'usage: build.sh PROGRAMS SITE OUTPUT' >&2; exit 2; }
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/common.sh"
 programs=$(cd "$1" && pwd)
-mkdir -p "$2"
-output=$(cd "$2" && pwd)
+site=$(cd "$2" && pwd)
+mkdir -p "$3"
+output=$(cd "$3" && pwd)
 version=$("$programs/gridctl" --version | cut -d ' ' -f 2)
 architecture=$(dpkg --print-architecture)
 mkdir "$work/results"
@@ -82,8 +84,16 @@ umoci gc --layout "$work/image"
 tar -C "$work/image" -cf "$work/results/raftgrid_${version}_$architecture.oci.tar" \
   blobs index.json oci-layout
 
+say 'Source and site'
+git -C "$checkout" archive --prefix "raftgrid-$version/" \
+  --output "$work/results/raftgrid-$version-source.tar.gz" HEAD
+tar -C "$site" -czf "$work/results/raftgrid-$version-site.tar.gz" .
+# Clients on macOS and Windows need no programs.
+cp "$library" "$work/results"
+
 (cd "$work/results" && sha256sum raftgrid* >SHA256SUMS)
-rm -f "$output"/raftgrid-*.deb "$output"/raftgrid-*.whl "$output"/raftgrid_*.oci.tar
+rm -f "$output"/raftgrid-*.deb "$output"/raftgrid-*.whl "$output"/raftgrid-*.tar.gz \
+  "$output"/raftgrid_*.oci.tar
 mv "$work"/results/* "$output"
 say "Packages in $output"
 (cd "$output" && du -h raftgrid*)

@@ -33,12 +33,12 @@ lintian --allow-root --fail-on error,warning --suppress-tags-from-file "$here/li
 
 say 'A clean Debian system'
 mkdir -p "$work/test/script"
-cp "$packages"/*.deb "$packages"/*.whl "$here/test-inside.sh" "$work/test"
+cp "$packages"/*.deb "$packages"/*linux*.whl "$here/test-inside.sh" "$work/test"
 # It needs only NumPy.
 cp "$checkout/ml-code/examples/fedavg_uneven.py" "$work/test/script"
 make_tools
 "$tools/pip" download --quiet --only-binary :all: --dest "$work/test/wheels" \
-  "$(echo "$packages"/*.whl)[demo]"
+  "$(echo "$packages"/*linux*.whl)[demo]"
 rm "$work"/test/wheels/raftgrid-*.whl
 bootstrap "$work/wheel" --include=python3-venv
 cp -a "$work/wheel" "$work/debs"
