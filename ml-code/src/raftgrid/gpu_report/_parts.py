@@ -1,0 +1,65 @@
+"""The parts of a report. Each has its own cluster, so a failure doesn't reach the next one."""
+
+from __future__ import annotations
+
+import statistics
+import sys
+from functools import partial
+from typing import Callable, Dict, Sequence
+
+from . import _cluster, _verdict
+from ._cluster import Cluster
+from ._machine import Machine
+from ._training import Training
+from ._verdict import Result
+
+Part = Callable[[Cluster], Result]
+_TORCHRUN = "torchrun --detach --nnodes 2 --checkpoints out --resume-args {checkpoint}".split()
+
+
+def run(part: Part, machine: Machine) -> Result:
+    try:
+        with _cluster.started(machine) as cluster:
+            return part(cluster)
+    except Exception as error:
+        return Result("", f"{type(error).__name__}: {error}")
+
+
+def _with_kills(script: str, command: Sequence[str], cluster: Cluster) -> Result:
+    calm = Training(cluster, "calm", script)
+    calm.submit(*command)
+    expected = calm.finish()
+    killed = Training(cluster, "killed", script, holds=True)
+    killed.submit(*command)
+    kill = killed.kill()
+    return _verdict.of_kill(expected, killed.finish(), kill)
+
+
+def _one_shard(cluster: Cluster) -> Result:
+    ported = Training(cluster, "ported", "loop.py")
+    ported.submit("train")
+    found = ported.finish().final["sha256"]
+    plain = Training(cluster, "plain", "loop.py")
+    gpu = "".join(cluster.machine.gpus[:1])
+    # A worker sets the second variable for its trainers. It can change the kernels of cuBLAS.
+    variables = [f"CUDA_VISIBLE_DEVICES={gpu}", "CUBLAS_WORKSPACE_CONFIG=:4096:8"]
+    cluster.run("env", *variables, sys.executable, plain.script, plain.folder, "plain")
+    return _verdict.of_bits(plain.final()["sha256"], found)
+
+
+def _sync(cluster: Cluster) -> Result:
+    training = Training(cluster, "sync", "sync.py")
+    training.submit("train", "--shards", 2, "--verify", 0)
+    final = training.finish().final
+    times = (f"{name} {statistics.median(each):.3f} s" for name, each in final["seconds"].items())
+    size = f"{cluster.machine.millions} million float32 parameters, 2 shards"
+    return Result(f"{size}; medians: {', '.join(times)}")
+
+
+PARTS: Dict[str, Part] = {
+    "torchrun with DDP": partial(_with_kills, "ddp.py", _TORCHRUN),
+    "raftgrid.Run": partial(_with_kills, "loop.py", "train --shards 2".split()),
+    "job.rounds()": partial(_with_kills, "rounds.py", "train --shards 2 --rounds 24".split()),
+    "one shard, and no raftgrid": _one_shard,
+    "a sync": _sync,
+}
