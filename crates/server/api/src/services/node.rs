@@ -273,11 +273,17 @@ async fn deregister(
     request: DeregisterRequest,
 ) -> Answer<DeregisterResponse> {
     validate::name("node_id", request.get_node_id())?;
-    let kind = Command_oneof_kind::deregister(Deregister {
-        node_id: request.get_node_id().to_owned(),
-        incarnation: request.get_incarnation(),
-        ..Deregister::default()
-    });
-    propose(&core, &context, "", kind).await?;
+    let view = read(&core, Consistency::LINEARIZABLE).await?;
+    let node = views::get_node(&*view.rows, request.get_node_id())?;
+    // A cordon must outlast a restart, and the node's row has it. So that row stays, as after a
+    // crash.
+    if node.is_none_or(|node| node.eligibility == Eligibility::ELIGIBLE) {
+        let kind = Command_oneof_kind::deregister(Deregister {
+            node_id: request.get_node_id().to_owned(),
+            incarnation: request.get_incarnation(),
+            ..Deregister::default()
+        });
+        propose(&core, &context, "", kind).await?;
+    }
     Ok(DeregisterResponse { acknowledged: true, ..Default::default() })
 }
