@@ -111,6 +111,21 @@ fn one_line_joins_a_worker_and_starting_twice_changes_nothing() {
     first.dev.ok("token revoke --node second");
     second.join(&line);
     assert!(first.runs_on("second"));
+
+    first.dev.ok("node cordon second");
+    second.dev.ok("down");
+    second.dev.ok("up");
+    assert_eq!(first.dev.json("node describe second")["eligibility"], "cordoned");
+}
+
+#[test]
+fn a_new_cluster_replaces_the_login_of_a_deleted_one() {
+    let first = Machine::new("first");
+    first.found();
+    first.dev.ok("down");
+    std::fs::remove_dir_all(first.home()).expect("it is there");
+    first.found();
+    assert!(first.runs_on("first"));
 }
 
 #[test]
@@ -123,7 +138,8 @@ fn a_bad_line_or_a_taken_port_gives_one_error_and_leaves_nothing() {
     let spender = Machine::new("spender");
     spender.join(&once);
     new.refuses_without_a_trace(&once, "used up");
-    Machine::new("spender").refuses_without_a_trace(&line, "another worker has the name spender");
+    let briefly = format!("{line} --timeout 2s");
+    Machine::new("spender").refuses_without_a_trace(&briefly, "another worker has the name");
 
     let foreign = other.found();
     let address = |machine: &Machine| format!("127.0.0.1:{}", machine.ports[0]);
@@ -162,8 +178,10 @@ fn lines_add_replicas_and_then_the_first_machine_may_go() {
     wait_for("the worker's new endpoints", || {
         std::fs::read_to_string(&identity).is_ok_and(knows_third)
     });
+    first.dev.ok("status");
     first.crash();
     worker.crash();
+    first.dev.ok("kv put without-first-replica yes");
     assert_eq!(worker.dev.json("up")["ready"], true);
     assert!(["second", "third", "worker"].iter().all(|node| second.runs_on(node)));
     third.dev.ok(&[

@@ -23,6 +23,9 @@ pub(crate) const FIRST_INVITATION_HOURS: u64 = 24;
 pub(crate) const JOIN_CHECK_TIMEOUT: Duration = Duration::from_secs(12);
 /// A port that accepts no connection for so long counts as blocked.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long `gridctl join` waits for its name. A dead worker keeps that for at most a minute.
+pub(crate) const JOIN_NAME_TIMEOUT: Duration = Duration::from_secs(75);
+pub(crate) const JOIN_NAME_PAUSE: Duration = Duration::from_secs(1);
 /// How long `up` and `join` wait for a leader, and for the worker.
 pub(crate) const MACHINE_READY_TIMEOUT: Duration = Duration::from_secs(40);
 /// How long a new replica may take to get the cluster's state.

@@ -117,7 +117,7 @@ fn join_new(
             check_name_is_free(&client, &daemon.machine.name)?;
             add_replica(&mut daemon, &client, invitation)
         } else {
-            worker::join(&mut daemon, &client, &invitation.file)
+            worker::join(context, &mut daemon, &client, &invitation.file)
         }
     });
     if let Err(failure) = joined {
@@ -191,7 +191,7 @@ fn join_again(
     settings::check_same(daemon.home, &daemon.machine, flags)?;
     let client = invitation.connect(&context.global)?;
     daemon.stop()?;
-    worker::join(&mut daemon, &client, &invitation.file)?;
+    worker::join(context, &mut daemon, &client, &invitation.file)?;
     resume(context, daemon, flags)
 }
 

@@ -118,6 +118,9 @@ pub(super) fn report(context: &Context, daemon: &Daemon<'_>, event: Event) -> Re
     }
     // The user may have deleted or revoked the access file.
     let client = replica::user_client(home).ok().filter(|_| is_ready);
+    if let Some(client) = &client {
+        login::remember_replicas(client);
+    }
     let members = client.as_ref().and_then(|it| it.members().ok()).unwrap_or_default();
     let own = members.iter().filter(|it| Some(it.node_id) == machine.replica_id);
     let dashboard = dashboard::url(&Vec::from_iter(own.cloned()));

@@ -1,8 +1,9 @@
 //! Makes this machine a worker.
 
 use std::io::{self, Read, Write};
+use std::time::Instant;
 
-use raftgrid_client::{AccessFile, Client, WORKER_IDENTITY_FILE};
+use raftgrid_client::{AccessFile, Client, ClientError, WORKER_IDENTITY_FILE};
 use raftgrid_rpc::token::{Token, TokenKind};
 use raftgrid_terminal::failure::{Failure, Result};
 
@@ -10,24 +11,52 @@ use super::daemon::Daemon;
 use super::home::WORKER_DATA;
 use super::network;
 use super::record::{Machine, Stage};
-use crate::limits::{CONNECT_TIMEOUT, MACHINE_READY_TIMEOUT};
+use crate::context::Context;
+use crate::limits::{CONNECT_TIMEOUT, JOIN_NAME_PAUSE, JOIN_NAME_TIMEOUT, MACHINE_READY_TIMEOUT};
 
 /// Spends a use of the invitation, and starts the worker with a token of its own. So the machine
 /// never stores the invitation. `client` has it, and `cluster` has the endpoints and the authority.
-pub(super) fn join(daemon: &mut Daemon<'_>, client: &Client, cluster: &AccessFile) -> Result<()> {
+pub(super) fn join(
+    context: &Context,
+    daemon: &mut Daemon<'_>,
+    client: &Client,
+    cluster: &AccessFile,
+) -> Result<()> {
     network::check_ports_are_free(&daemon.machine)?;
     daemon.check_settings()?;
     let token = Token::generate(TokenKind::Worker);
+    take_name(context, daemon, client, &token)?;
     let name = &daemon.machine.name;
-    client.join(name, &token).map_err(|error| match error {
-        raftgrid_client::ClientError::Precondition(cause) => Failure::new(cause, ""),
-        error => error.into(),
-    })?;
     let identity = AccessFile { token: Some(token), ..cluster.clone() }.to_worker_identity(name);
     daemon.home.write(&identity_file(), &identity)?;
     daemon.machine.stage = Stage::Ready;
     daemon.start()?;
     if wait_until_ready(daemon)? { Ok(()) } else { Err(daemon.failure("doesn't get ready")) }
+}
+
+/// Registers `token` for the machine's name. A machine that has lost its disk, or whose last `join`
+/// was interrupted, must wait until the cluster takes its earlier worker for dead.
+fn take_name(context: &Context, daemon: &Daemon<'_>, client: &Client, token: &Token) -> Result<()> {
+    let name = &daemon.machine.name;
+    let deadline = Instant::now() + context.global.timeout.unwrap_or(JOIN_NAME_TIMEOUT);
+    let mut has_waited = false;
+    loop {
+        let cause = match client.join(name, token) {
+            Ok(_) => return Ok(()),
+            Err(ClientError::Precondition(cause)) => cause,
+            Err(error) => return Err(error.into()),
+        };
+        let is_name_taken = cause.starts_with("another worker has the name");
+        if !is_name_taken || Instant::now() > deadline {
+            return Err(Failure::new(cause, if is_name_taken { "--name NAME" } else { "" }));
+        }
+        if !has_waited {
+            context.output.note(format_args!("waiting until no other worker has the name {name}"));
+            has_waited = true;
+        }
+        std::thread::sleep(JOIN_NAME_PAUSE);
+        daemon.interrupt.check()?;
+    }
 }
 
 /// Returns the path of the worker's access file, in the machine's folder.
