@@ -368,13 +368,13 @@ fn mirror_artifacts(session: &mut Session) {
 }
 
 fn upgrade(session: &mut Session) {
-    session.start_cluster(1, 1);
+    session.start_machine("gridctl up");
     session.replace("/backups/", "");
-    session.replace("worker-7", "worker-1");
     session.run("gridctl cluster backup");
     assert!(session.sandbox.path("before-upgrade.tar").is_file());
-    session.run("gridctl node drain");
-    session.run("gridctl node uncordon");
+    session.run("gridctl down");
+    session.run("gridctl up");
+    assert!(session.succeed("gridctl status").contains("1 of 1 healthy"));
 }
 
 fn etcd_api(session: &mut Session) {
@@ -498,6 +498,7 @@ fn deploy(session: &mut Session) {
     session.join(&for_replica);
     let for_workers = session.run("gridctl node invite");
     session.start_machine(&for_workers);
+    session.run("gridctl status");
     let doctor = session.take("gridctl cluster doctor");
     // It asks each replica only once, with a short timeout.
     session.repeat_until(&doctor, |checks| checks.contains("3 of 3 are healthy"));

@@ -24,7 +24,7 @@ use crate::task::spec_flags::SpecFlags;
 #[derive(Clone, Debug, StructOpt)]
 #[structopt(setting = AppSettings::TrailingVarArg)]
 pub struct Torchrun {
-    /// Machines that start together; MIN:MAX allows fewer
+    /// Nodes of torchrun, each on the idlest machine; MIN:MAX allows fewer
     #[structopt(long, default_value = "1", value_name = "N")]
     pub nnodes: String,
     /// Processes on each; each gets a GPU if the cluster has any
