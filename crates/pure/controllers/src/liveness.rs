@@ -32,6 +32,8 @@ use crate::view::View;
 /// What this leader learned from a node's heartbeats.
 #[derive(Clone, Debug)]
 struct Contact {
+    /// Of the process that has sent them.
+    incarnation: u64,
     /// Whether this leader received a heartbeat from the node.
     heard: bool,
     /// Arrival of the last heartbeat. Before the first one: the time from which missed heartbeats
@@ -97,23 +99,16 @@ impl Liveness {
     }
 
     pub(crate) fn on_node(&mut self, config: &Config, view: &View, node_id: &str) {
-        if !view.nodes.contains_key(node_id) {
+        let Some(row) = view.nodes.get(node_id) else {
             self.contacts.remove(node_id);
             self.silence_timers.clear(&node_id.to_owned());
             return;
+        };
+        // The silence of an earlier process must not count for a new one.
+        let incarnation = row.get_node().incarnation;
+        if self.contacts.get(node_id).is_none_or(|contact| contact.incarnation != incarnation) {
+            self.contacts.insert(node_id.to_owned(), Contact::new(config, incarnation));
         }
-        self.contacts.entry(node_id.to_owned()).or_insert(Contact {
-            heard: false,
-            last: None,
-            interval: config.heartbeat_ms,
-            assigned: None,
-            cpu_usage: 0.0,
-            memory_usage: 0.0,
-            measurements: Vec::new(),
-            problem: String::new(),
-            heard_unix_s: 0,
-            reported: None,
-        });
         self.to_check.insert(node_id.to_owned());
     }
 
@@ -395,6 +390,22 @@ impl Liveness {
 }
 
 impl Contact {
+    fn new(config: &Config, incarnation: u64) -> Self {
+        Self {
+            incarnation,
+            heard: false,
+            last: None,
+            interval: config.heartbeat_ms,
+            assigned: None,
+            cpu_usage: 0.0,
+            memory_usage: 0.0,
+            measurements: Vec::new(),
+            problem: String::new(),
+            heard_unix_s: 0,
+            reported: None,
+        }
+    }
+
     fn unknown_after(&self, config: &Config) -> Millis {
         self.interval * config.unknown_after_heartbeats
     }

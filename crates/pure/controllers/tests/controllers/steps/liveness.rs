@@ -195,6 +195,25 @@ fn missed_heartbeats_make_a_node_unknown_then_unhealthy() {
     );
 }
 
+#[test]
+fn the_silence_of_an_earlier_process_does_not_count_for_a_new_one() {
+    let mut world = World::settled();
+    world.live_node("node-0");
+    world.put(Table::Node, b"node-0".to_vec(), &node_row("node-0", NodeStatus::UNHEALTHY));
+    world.now += 60_000;
+    let first = Heartbeat { boot_nonce: 8, incarnation: 0, ..heartbeat("node-0") };
+    let (ticket, inputs) = world.heartbeat_input(first);
+    let registration = tags(&world.step(inputs))[0];
+    let mut row = node_row("node-0", NodeStatus::HEALTHY);
+    row.boot_nonce = 8;
+    row.mut_node().incarnation += 1;
+    world.put(Table::Node, b"node-0".to_vec(), &row);
+    let mut actions = world.step(vec![accepted(registration, 1)]);
+    actions.extend(world.step(vec![Input::QuorumConfirmed { ticket }]));
+    assert!(answer(&actions, ticket).is_some(), "{actions:?}");
+    assert_eq!(statuses(&commands(&actions)), vec![]);
+}
+
 /// Regression test for simulator seed 2962: a full disk refused the change, and the node's status
 /// stayed wrong forever.
 #[test]
