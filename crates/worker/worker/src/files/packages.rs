@@ -2,6 +2,8 @@
 //!
 //! The first attempt of a job resolves its requirements for all platforms, and pins the result in
 //! the cluster. All other attempts install those versions. A `uv.lock` has them already.
+//!
+//! uv resolves for the attempt's Python and all later ones. So each older Python gets its own pin.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -25,6 +27,8 @@ use crate::process::task_data::{SetupError, os_error, script_path};
 const OWN_PACKAGE: &str = "raftgrid";
 /// The file for requirements that a task has as text.
 const TEXT_FILE: &str = ".raftgrid-requirements.txt";
+/// Begins a pin, before the minor version of the oldest Python for which it holds.
+const PIN_HEAD: &str = "# resolved by uv from Python 3.";
 /// A task must not change what uv has cached, so an environment has copies.
 const SETTINGS: [(&str, &str); 5] = [
     ("UV_LINK_MODE", "copy"),
@@ -157,9 +161,18 @@ pub(crate) fn prepare(
     } else {
         String::new()
     };
-    let mut pinned = pin(&key, &known)?;
-    if pinned.is_empty() {
-        pinned = pin(&key, &resolve(&uv, venvs.python(), &source, &excludes_flag, run)?)?;
+    let python_minor = venvs.python_minor(user)?;
+    let mut pin_or_resolve = |key: &str| {
+        let pinned = pin(key, &known)?;
+        if !pinned.is_empty() {
+            return Ok(pinned);
+        }
+        let resolution = resolve(&uv, venvs.python(), &source, &excludes_flag, run)?;
+        pin(key, &versions_in(&resolution, python_minor)?)
+    };
+    let mut pinned = pin_or_resolve(&key)?;
+    if oldest_python_minor(&pinned).is_some_and(|oldest| python_minor < oldest) {
+        pinned = pin_or_resolve(&format!("{key} for Python 3.{python_minor}"))?;
     }
     // As a constraint, the commit of a repository would conflict with its branch.
     let (with_url, plain): (Vec<&str>, Vec<&str>) =
@@ -209,7 +222,12 @@ fn resolve(
     let plain = ["--universal", "--no-header", "--no-annotate", "--no-strip-extras", "--quiet"];
     let words =
         [&["pip", "compile", "--python", python, excludes_flag], &plain[..], &["--", &source.path]];
-    versions_in(&uv.run(run, "resolve them", &words.concat(), Variables::new())?)
+    uv.run(run, "resolve them", &words.concat(), Variables::new())
+}
+
+/// Returns `None` for the pin of a `uv.lock`, which names its Pythons itself.
+fn oldest_python_minor(pin: &str) -> Option<u32> {
+    pin.lines().next()?.strip_prefix(PIN_HEAD)?.parse().ok()
 }
 
 /// The versions exist, so a failure to install them is probably this machine's: its disk, its
@@ -219,14 +237,15 @@ fn blame_node(error: SetupError) -> SetupError {
 }
 
 /// Keeps the lines of a resolution that are the same on all machines.
-fn versions_in(resolution: &str) -> Result<String, SetupError> {
+fn versions_in(resolution: &str, python_minor: u32) -> Result<String, SetupError> {
     let is_remote =
         |line: &&str| line.contains("==") || (line.contains(" @ ") && line.contains("://"));
     let lines = resolution.lines().filter(|line| {
         is_remote(line) && !line.contains("file:") && !line.starts_with(['.', '-', '/'])
     });
+    let head = format!("{PIN_HEAD}{python_minor}");
     let versions: String =
-        ["# resolved by uv"].into_iter().chain(lines).flat_map(|line| [line, "\n"]).collect();
+        [head.as_str()].into_iter().chain(lines).flat_map(|line| [line, "\n"]).collect();
     if versions.len() > PIN_BYTES_MAX {
         let why = format!(
             "requirements: their versions have more than {PIN_BYTES_MAX} bytes; use a uv.lock"
@@ -359,6 +378,14 @@ mod tests {
                 Some(exit_code::NO_INPUT)
             );
         }
+    }
+
+    #[test]
+    fn a_pin_names_the_oldest_python_for_which_it_holds() {
+        let pin = versions_in("six==1.17.0\n", 13).expect("it is short");
+        assert_eq!(oldest_python_minor(&pin), Some(13));
+        assert_eq!(Vec::from_iter(requirements_of(&pin)), ["six==1.17.0"]);
+        assert_eq!(oldest_python_minor("sha256:00"), None);
     }
 
     #[test]

@@ -138,6 +138,12 @@ impl Venvs {
         &self.python
     }
 
+    /// Returns 11 for Python 3.11, and 0 if the interpreter's answer has no such version.
+    pub(crate) fn python_minor(&self, user: Option<&TaskUser>) -> Result<u32, SetupError> {
+        let version = self.identity(user)?.text;
+        Ok(version.split('.').nth(1).and_then(|minor| minor.parse().ok()).unwrap_or(0))
+    }
+
     pub(crate) fn pip_settings(&self, user: Option<&TaskUser>) -> Result<Variables, SetupError> {
         Ok(self.identity(user)?.pip_settings)
     }
