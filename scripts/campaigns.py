@@ -25,7 +25,7 @@ LOGS = Path("target/campaigns")
 RECORD_HEAD = """\
 # Campaigns
 
-The last run of each [campaign](../internals/run-the-campaigns.md). `make campaigns` writes this page.
+The last run of each [campaign](run-the-campaigns.md). `make campaigns` writes this page.
 The digest covers the campaign's commands and the files that it depends on.
 
 | part | commit | digest | date | first seed | minutes | result |

@@ -49,7 +49,7 @@ def in_box(conda: list[str], campaign: Callable[[Path], None]) -> None:
         venv = args.cache / "venv"
         run("/usr/bin/python3", "-m", "venv", venv)
         for flags in (["--force-reinstall", "--no-deps"], []):
-            run(venv / "bin/pip", "install", *flags, *args.dist.glob("*.whl"))
+            run(venv / "bin/pip", "install", *flags, *args.dist.glob("*linux*.whl"))
         environ = {
             key: value for key, value in os.environ.items() if not key.lower().endswith("_proxy")
         }

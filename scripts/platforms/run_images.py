@@ -32,7 +32,8 @@ def start_cluster() -> None:
     wait_for(
         "the replica leads",
         lambda: (
-            shell("gridctl login data/admin.json; gridctl node invite --uses 9 --out join.json") or 1
+            shell("gridctl login data/admin.json; gridctl node invite --uses 9 --out join.json")
+            or 1
         ),
     )
     shell("echo open-sesame | gridctl secret put KEY; mkdir rows; echo 7 >rows/a")

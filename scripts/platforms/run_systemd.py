@@ -19,7 +19,8 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="raftgrid-systemd-") as folder:
         shell(f"""
             here={CHECKOUT}/scripts/package; . $here/common.sh
-            bootstrap $work/root --include=python3,systemd-sysv,linux-image-cloud-amd64
+            bootstrap $work/root \
+                --include=python3-venv,systemd-sysv,libpam-systemd,polkitd,linux-image-cloud-amd64
             cp {dist}/*.deb $work/root/tmp
             chroot $work/root sh -c 'dpkg --install /tmp/*.deb'
             install {HERE}/under-systemd.sh $work/root/test.sh

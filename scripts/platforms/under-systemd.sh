@@ -1,7 +1,11 @@
 #!/bin/bash
 # Runs as root in the machine of run_systemd.py.
 set -eu
-trap 'journalctl --no-pager -n 15 -u controld -u workerd; sleep 1' ERR
+show_logs() {
+  journalctl --no-pager -n 15 -u controld -u workerd
+  tail /{root,home/*}/.local/share/raftgrid/log
+}
+trap 'show_logs; sleep 1' ERR
 ok() { echo "ok   $1"; }
 
 # The kernel is slow, so the timeouts are long.
@@ -34,5 +38,30 @@ until gridctl task logs saves 2>/dev/null | grep -q ready; do sleep 1; done
 systemctl stop workerd
 gridctl artifact describe saves/outputs/saved >/dev/null
 ok 'at a stop of the unit, a script behind a shell saves its work'
+systemctl stop controld
+
+# `systemd.run` starts no logind by itself.
+systemctl start dbus systemd-logind
+gridctl logout
+line=$(gridctl up --service --preset wan --address 127.0.0.1 --python python3 |
+  grep '^gridctl join')
+useradd --create-home anna
+loginctl enable-linger anna
+systemctl start "user@$(id -u anna)"
+as_anna() { runuser -u anna -- env HOME=/home/anna "XDG_RUNTIME_DIR=/run/user/$(id -u anna)" "$@"; }
+# shellcheck disable=SC2086
+as_anna $line --service --name anna --ports 1025,1026,1027 --python python3
+systemctl is-enabled raftgrid
+as_anna systemctl --user is-enabled raftgrid
+ok 'root and a user have a service that starts at boot'
+systemctl kill --signal KILL raftgrid
+as_anna systemctl --user kill --signal KILL raftgrid
+[ "$(gridctl --timeout 5m task run --max-retries 3 --require node=anna id -un)" = anna ]
+ok 'both come back after a crash'
+as_anna gridctl down
+gridctl down
+[ ! -e /etc/systemd/system/raftgrid.service ]
+[ -z "$(pidof controld workerd)" ]
+ok 'down ends them, and removes the unit'
 echo 'all units work'
 sleep 1
