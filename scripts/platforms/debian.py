@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from box import CHECKOUT, shell
-from steps import TIMEOUT_S, run
+from steps import TIMEOUT_S, run, wait_for
 
 sys.path.append(str(CHECKOUT / "benches/python"))
 from network import DEVICE, Network
@@ -89,6 +89,8 @@ class Machine:
 
     def crash(self) -> None:
         self._network.kill(self.name)
+        listening = ["ss", "--no-header", "--listening", "--tcp"]
+        wait_for(f"{self.name} is down", lambda: not self._network.output(self.name, listening))
 
     def vanish(self) -> None:
         """Crashes, and no longer answers any packet."""

@@ -42,8 +42,10 @@ struct Stat {
 /// Reads /proc/PID/stat. The name in parentheses may contain blanks and parentheses.
 fn parse_stat(text: &str) -> Option<Stat> {
     let fields: Vec<&str> = text.get(text.rfind(')')? + 1..)?.split_whitespace().collect();
+    // The main thread can end before the others, which still hold the ports and the locks.
+    let threads: u32 = fields.get(17)?.parse().ok()?;
     Some(Stat {
-        zombie: matches!(*fields.first()?, "Z" | "X"),
+        zombie: matches!(*fields.first()?, "Z" | "X") && threads <= 1,
         parent: fields.get(1)?.parse().ok()?,
         start_ticks: fields.get(19)?.parse().ok()?,
     })
@@ -186,6 +188,8 @@ mod tests {
                 .expect("it is")
                 .zombie
         );
+        let is_ending = "42 (a) Z 7 42 42 0 -1 4194304 1 0 0 0 0 0 0 0 20 0 3 0 9";
+        assert!(!parse_stat(is_ending).expect("it is").zombie, "two threads still run");
         assert!(parse_stat("42 (a").is_none());
     }
 
