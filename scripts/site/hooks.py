@@ -45,7 +45,9 @@ def copy_content(path):
 
 def indent_lists(markdown):
     """Indents the content of list items by four spaces, which Python-Markdown needs."""
-    lines, width, in_code = [], 0, False
+    lines = []
+    width = 0
+    in_code = False
     for line in markdown.split("\n"):
         if width and line.startswith(" " * width):
             lines.append("    " + line[width:])

@@ -156,24 +156,8 @@ pub(crate) fn prepare(
     write_readable(&excludes, OWN_PACKAGE)?;
     let excludes_flag = format!("--excludes={}", excludes.display());
     let inside = source.project_folder();
-    let known = if source.format == Format::Lock {
-        format!("sha256:{}", sha256(&source.text))
-    } else {
-        String::new()
-    };
-    let python_minor = venvs.python_minor(user)?;
-    let mut pin_or_resolve = |key: &str| {
-        let pinned = pin(key, &known)?;
-        if !pinned.is_empty() {
-            return Ok(pinned);
-        }
-        let resolution = resolve(&uv, venvs.python(), &source, &excludes_flag, run)?;
-        pin(key, &versions_in(&resolution, python_minor)?)
-    };
-    let mut pinned = pin_or_resolve(&key)?;
-    if oldest_python_minor(&pinned).is_some_and(|oldest| python_minor < oldest) {
-        pinned = pin_or_resolve(&format!("{key} for Python 3.{python_minor}"))?;
-    }
+    let mut resolution = || resolve(&uv, venvs.python(), &source, &excludes_flag, run);
+    let pinned = pin_versions(&source, &key, venvs.python_minor(user)?, pin, &mut resolution)?;
     // As a constraint, the commit of a repository would conflict with its branch.
     let (with_url, plain): (Vec<&str>, Vec<&str>) =
         requirements_of(&pinned).partition(|line| line.contains(['@', '/']));
@@ -209,6 +193,33 @@ pub(crate) fn prepare(
         user,
     };
     venvs.get(&wanted, stopped, run).map(Some)
+}
+
+/// Returns the job's pin for this Python. If there is none yet, it pins the `resolution`.
+fn pin_versions(
+    source: &Source,
+    key: &str,
+    python_minor: u32,
+    pin: Pin<'_>,
+    resolution: &mut dyn FnMut() -> Result<String, SetupError>,
+) -> Result<String, SetupError> {
+    let known = if source.format == Format::Lock {
+        format!("sha256:{}", sha256(&source.text))
+    } else {
+        String::new()
+    };
+    let mut pin_or_resolve = |key: &str| {
+        let pinned = pin(key, &known)?;
+        if !pinned.is_empty() {
+            return Ok(pinned);
+        }
+        pin(key, &versions_in(&resolution()?, python_minor)?)
+    };
+    let pinned = pin_or_resolve(key)?;
+    if oldest_python_minor(&pinned).is_some_and(|oldest| python_minor < oldest) {
+        return pin_or_resolve(&format!("{key} for Python 3.{python_minor}"));
+    }
+    Ok(pinned)
 }
 
 /// Returns the versions that uv chooses for all platforms.
