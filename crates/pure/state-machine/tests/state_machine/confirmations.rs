@@ -143,16 +143,21 @@ fn a_job_completes_when_its_last_model_is_stored() {
 
 #[test]
 fn a_job_that_is_cancelled_before_its_last_model_is_stored_can_be_resumed() {
-    let mut training = Training::new(1);
-    let world = &mut training.world;
-    world.ok(report(&trainer(JOB, 0), training.epochs[0], TaskStatus::COMPLETED, |report| {
-        report.result_data = "{}".into();
-    }));
-    world.ok(Kind::cancel_job(CancelJob { job_id: JOB.into(), ..CancelJob::default() }));
-    world.ok(Kind::resume_job(ResumeJob { job_id: JOB.into(), ..ResumeJob::default() }));
-    world.store_model(&training.first_commit);
-    let job = world.job(JOB);
-    assert_eq!((job.phase, &*job.result_json), (JobPhase::JOB_COMPLETED, "{}"));
+    // Without a limit of rounds, and with the one that it has.
+    for rounds in [0, 1] {
+        let mut training = Training::new(1);
+        let world = &mut training.world;
+        world.ok(report(&trainer(JOB, 0), training.epochs[0], TaskStatus::COMPLETED, |report| {
+            report.result_data = "{}".into();
+        }));
+        world.ok(Kind::cancel_job(CancelJob { job_id: JOB.into(), ..CancelJob::default() }));
+        let mut resume = ResumeJob { job_id: JOB.into(), ..ResumeJob::default() };
+        resume.mut_changes().rounds = rounds;
+        world.ok(Kind::resume_job(resume));
+        world.store_model(&training.first_commit);
+        let job = world.job(JOB);
+        assert_eq!((job.phase, &*job.result_json), (JobPhase::JOB_COMPLETED, "{}"));
+    }
 }
 
 #[test]

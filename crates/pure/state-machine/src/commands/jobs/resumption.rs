@@ -48,7 +48,10 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
     if is_under_way && !has_changes {
         return Ok(CommandReply { id: old.job_id, ..machine.existing(old.revision) });
     }
-    if row.awaits_model && !row.has_diverged && !has_changes {
+    let same_limit =
+        JobChanges { rounds: old.get_spec().get_train().rounds, ..JobChanges::default() };
+    let changes_nothing = !has_changes || *changes == same_limit;
+    if row.awaits_model && !row.has_diverged && changes_nothing {
         return resume_storing(machine, row);
     }
     let trains = old.get_spec().field_type == TRAIN;
