@@ -30,7 +30,18 @@ pub(super) fn prepare(home: &Home) -> Result<()> {
         return Err(Failure::new(cause, "gridctl down with that --dir"));
     }
     systemctl(&["show-environment"])?;
-    if is_root() { Ok(()) } else { run(Command::new("loginctl").arg("enable-linger")) }
+    if is_root() { Ok(()) } else { enable_linger() }
+}
+
+/// Root may have done it for a user who isn't allowed to.
+fn enable_linger() -> Result<()> {
+    let user = rustix::process::geteuid().as_raw().to_string();
+    let show = ["show-user", "--value", "--property", "Linger", &user];
+    let state = Command::new("loginctl").args(show).stdin(Stdio::null()).output();
+    if state.is_ok_and(|output| output.stdout.trim_ascii() == b"yes") {
+        return Ok(());
+    }
+    run(Command::new("loginctl").args(["enable-linger", &user]))
 }
 
 /// Installs and starts the unit. It doesn't wait until the program is ready.
