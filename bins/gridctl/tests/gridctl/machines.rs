@@ -145,6 +145,10 @@ fn a_bad_line_or_a_taken_port_gives_one_error_and_leaves_nothing() {
     let address = |machine: &Machine| format!("127.0.0.1:{}", machine.ports[0]);
     let misdirected = foreign.replace(&address(&other), &address(&first));
     new.refuses_without_a_trace(&misdirected, "the line is for another cluster");
+    for port in &first.ports[1..] {
+        let mistyped = line.replace(&address(&first), &format!("127.0.0.1:{port}"));
+        new.refuses_without_a_trace(&format!("{mistyped} --timeout 2s"), "no port for clients");
+    }
     assert!(spender.refusal(&foreign).contains("this machine is in grid-"));
     other.dev.ok("down");
     let blocked = format!("open TCP port {}", other.ports[0]);

@@ -1,6 +1,6 @@
 //! `gridctl join`: makes this machine a worker or a replica of another machine's cluster.
 
-use raftgrid_client::{AccessFile, Client, ClientError};
+use raftgrid_client::{AccessFile, Client, ClientError, HandshakeProblem};
 use raftgrid_rpc::token::{Token, TokenKind};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::Interrupt;
@@ -68,15 +68,20 @@ impl Invitation {
         if matches!(error, ClientError::Denied(_)) {
             return Failure::new("the line has expired, or was used up or revoked", hint);
         }
-        if error.handshake_problem().is_some() {
-            let cause = format!(
-                "the line is for another cluster: {} has no valid certificate of {}",
-                self.file.endpoints.join(","),
-                self.cluster()
-            );
-            return Failure::new(cause, hint);
+        let endpoints = &self.file.endpoints;
+        let addresses = endpoints.join(",");
+        let cluster = self.cluster();
+        match error.handshake_problem() {
+            Some(HandshakeProblem::Authority) => {
+                let problem = format!("{addresses} has no valid certificate of {cluster}");
+                Failure::new(format!("the line is for another cluster: {problem}"), hint)
+            }
+            Some(_) => Failure::new(
+                format!("{addresses} is no port for clients of {cluster}"),
+                "the line with the address and the port that were printed",
+            ),
+            None => network::check_any_is_open(endpoints).err().unwrap_or_else(|| error.into()),
         }
-        network::check_any_is_open(&self.file.endpoints).err().unwrap_or_else(|| error.into())
     }
 }
 
