@@ -19,7 +19,7 @@ enum History {
 const HISTORIES: [History; 4] =
     [History::Plain, History::Branch, History::WentBack, History::WorkersSum];
 
-/// A job with two shards and one trainer, and the leader's part in its archive.
+/// A job with two shards and one trainer, and the leader's part in its archive and deletions.
 #[derive(Clone)]
 struct Training {
     world: World,
@@ -78,6 +78,7 @@ impl Training {
             self.world.ok(Kind::commit_model(commit));
             if (round + 1) % ARCHIVE_EVERY_ROUNDS == 0 {
                 self.archive();
+                self.confirm_deletions();
                 self.world.log.clear();
             }
         }
@@ -109,6 +110,22 @@ impl Training {
         self.files.insert(artifact_id, bytes);
         for older in next.merged {
             self.world.ok(delete_artifact(older, true));
+        }
+    }
+
+    /// The row of a deleted artifact stays until the leader has done this.
+    fn confirm_deletions(&mut self) {
+        let mut deleted = Vec::new();
+        let mut collect = |_: &[u8], value: &[u8]| {
+            let row = ArtifactRow::parse_from_bytes(value).unwrap();
+            if row.state == ArtifactState::ARTIFACT_DELETING {
+                deleted.push(row.artifact_id);
+            }
+            true
+        };
+        self.world.rows.scan(Table::Artifact, &[], &[], &mut collect).expect("memory");
+        for artifact_id in deleted {
+            self.world.ok(delete_artifact(artifact_id, true));
         }
     }
 
@@ -277,18 +294,31 @@ fn the_archive_has_all_rounds_and_goes_with_the_last_job_that_comes_from_it() {
     }
 }
 
+/// Compares the size of the state after each of these numbers of rounds with that after the first.
+fn assert_flat_state(rounds: &[u64]) {
+    let mut training = Training::new(History::Plain);
+    let mut sizes = Vec::new();
+    for rounds in rounds {
+        training.train_to(*rounds);
+        // The curve keeps 2,048 more points each time the rounds double.
+        let curve = training.bytes([Table::CurvePoint]);
+        let others = training.bytes(TABLES) - curve;
+        println!("{rounds} rounds: {others} bytes, and {curve} for the curve");
+        assert!(curve < 1 << 20, "{curve}");
+        sizes.push(others);
+    }
+    // Numbers get more digits, and each 32 MiB of the archive have a row.
+    assert!(sizes.iter().all(|size| *size < sizes[0] * 12 / 10), "{sizes:?}");
+    assert_eq!(training.fault(&training.ledger()), None);
+}
+
+#[test]
+fn the_state_stays_flat_once_the_ledger_is_full() {
+    assert_flat_state(&[2 * LEDGER_ROUNDS, 4 * LEDGER_ROUNDS]);
+}
+
 #[test]
 #[ignore = "it takes minutes; the campaign `scale` runs it"]
 fn campaign_the_state_stays_flat_over_a_million_rounds() {
-    let mut training = Training::new(History::Plain);
-    // The curve keeps 2,048 more points each time the rounds double.
-    let tables = || TABLES.into_iter().filter(|table| *table != Table::CurvePoint);
-    let sizes = [1_024, 102_400, 1_000_000].map(|rounds| {
-        training.train_to(rounds);
-        (training.bytes(tables()), training.bytes([Table::CurvePoint]))
-    });
-    println!("bytes of the state and of its curve: {sizes:?}");
-    // Numbers get more digits, and each 32 MiB of the archive have a row.
-    assert!(sizes[2].0 < sizes[0].0 * 12 / 10 && sizes[2].1 < 1 << 20, "{sizes:?}");
-    assert_eq!(training.fault(&training.ledger()), None);
+    assert_flat_state(&[1_024, 102_400, 1_000_000]);
 }
