@@ -110,7 +110,10 @@ class Shard:
         return self._rounds is not None and self._rounds.is_elastic
 
     def shard_of(self, data: Any, consecutive: Optional[bool] = None) -> Any:
-        """Returns this shard's part of the data. The shards together have each row once.
+        """Returns this shard's part of the data.
+
+        The shards together have each row once if the data have the same order in all of them. So a
+        stream that shuffles itself needs the same seed in all shards.
 
         Call it after any filtering or packing, and before the loader. The ranks of a trainer get
         the same part, which their `DistributedSampler` splits. In an elastic job, all parts have

@@ -73,7 +73,7 @@ pub enum Job {
     Resume(resume::Resume),
     /// Change the number of trainers of an elastic job, or of one with job.rounds()
     Scale(scale::Scale),
-    /// Complete a training now, with its newest model
+    /// Complete a training early, with its newest model
     Stop(Name),
     /// End a job and its tasks
     Cancel(Name),

@@ -27,7 +27,7 @@ pub struct Torchrun {
     /// Nodes of torchrun, each on the idlest machine; MIN:MAX allows fewer
     #[structopt(long, default_value = "1", value_name = "N")]
     pub nnodes: String,
-    /// Processes on each; each gets a GPU if the cluster has any
+    /// Processes on each; each gets a GPU if the cluster has any now
     #[structopt(long, default_value = "1", value_name = "N")]
     pub nproc_per_node: u32,
     #[structopt(flatten)]

@@ -22,7 +22,7 @@ pub struct CheckpointFlags {
 // Flattened into commands; see `Global`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, StructOpt)]
 pub struct CheckpointRules {
-    /// Arguments to add at a restart; {checkpoint} is the path of the newest one
+    /// Arguments to add at a restart; {checkpoint} is the path to resume from
     #[structopt(long, value_name = "WORDS", allow_hyphen_values = true)]
     pub resume_args: Option<String>,
     /// Name of the file that each save writes last, if the format is unknown
