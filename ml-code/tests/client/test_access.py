@@ -84,6 +84,16 @@ def test_without_tls_the_token_goes_only_to_loopback_addresses(plain, tmp_path):
     assert plain.calls == [("Add", f"Bearer {SECRET}"), ("Add", None)]
 
 
+def test_files_may_begin_with_a_byte_order_mark(plain, tmp_path):
+    jwt = tmp_path / "jwt"
+    jwt.write_text("first\r\n", encoding="utf-8-sig")
+    path = tmp_path / "a.json"
+    plain.access_file(path, token=SECRET, token_file=str(jwt))
+    path.write_text(path.read_text(), encoding="utf-8-sig")
+    Keys(Client(Access.read(path))).put("k", b"v")
+    assert plain.calls[0] == ("Add", "Bearer first")
+
+
 def test_a_token_file_is_read_for_each_call(plain, tmp_path):
     jwt = tmp_path / "jwt"
     jwt.write_text("first\n")

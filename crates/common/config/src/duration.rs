@@ -1,5 +1,5 @@
-//! Parses the durations of flags, settings and job files, such as `500ms`, `1.5s`, `10m`, `2h` or
-//! `7d`. A number without a unit is in seconds.
+//! Parses the durations of flags, settings and job files, such as `500ms`, `1.5s`, `10min`, `2h`,
+//! `7d` or `12:00:00`. A number without a unit is in seconds.
 
 use std::time::Duration;
 
@@ -9,20 +9,46 @@ use crate::InvalidValue;
 /// `u64`.
 const MS_MAX: u128 = 1 << 53;
 
-/// Reads a duration. Several may follow each other, as in `1h30m`.
+/// Reads a duration. Several may follow each other, as in `1h30m`, and each needs its unit.
 pub fn parse(text: &str) -> Result<Duration, InvalidValue> {
-    let invalid = || InvalidValue::new("duration", text, "90s");
     let trimmed = text.trim();
-    // Refuse the other units of humantime. `M` is a month and easily confused with `m`, and `us`
-    // and `ns` would be rounded to 0 ms.
-    let is_unit = |c: char| matches!(c, 'm' | 's' | 'h' | 'd');
-    let is_number = |c: char| c.is_ascii_digit() || matches!(c, '.' | ' ');
-    if !trimmed.chars().all(|c| is_unit(c) || is_number(c)) {
-        return Err(invalid());
+    let with_units = if is_number(trimmed) {
+        Some(format!("{trimmed}s"))
+    } else if trimmed.contains(':') {
+        from_clock(trimmed)
+    } else {
+        // `M` and `mon` could be months, which have no fixed length.
+        let mut units = trimmed.split(|letter: char| !letter.is_alphabetic());
+        let has_months = units.any(|unit| unit == "M" || unit.to_lowercase().starts_with("mon"));
+        (!has_months).then(|| trimmed.to_lowercase())
+    };
+    let is_in_range =
+        |duration: &Duration| duration.is_zero() || (1..=MS_MAX).contains(&duration.as_millis());
+    let duration = with_units.and_then(|text| humantime::parse_duration(&text).ok());
+    let example = if trimmed.contains([':', 'h', 'H', 'd', 'D']) { "1h30m" } else { "90s" };
+    duration.filter(is_in_range).ok_or_else(|| InvalidValue::new("duration", text, example))
+}
+
+/// Reads a duration after which data is deleted. It needs a unit, because a user who writes 365
+/// means days.
+pub fn parse_with_unit(text: &str) -> Result<Duration, InvalidValue> {
+    if is_number(text.trim()) {
+        return Err(InvalidValue::new("duration without a unit", text, "30d"));
     }
-    let unit = if trimmed.ends_with(is_unit) { "" } else { "s" };
-    let duration = humantime::parse_duration(&format!("{trimmed}{unit}")).map_err(|_| invalid())?;
-    Some(duration).filter(|duration| duration.as_millis() <= MS_MAX).ok_or_else(invalid)
+    parse(text)
+}
+
+fn is_number(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')
+}
+
+/// Rewrites `HOURS:MM:SS` and `DAYS-HOURS:MM:SS`, as Slurm has them. `12:00` is refused: it has
+/// minutes for Slurm, and hours for most people.
+fn from_clock(text: &str) -> Option<String> {
+    let (days, clock) = text.split_once('-').unwrap_or(("0", text));
+    let [hours, minutes, seconds] = clock.split(':').collect::<Vec<_>>()[..] else { return None };
+    let are_numbers = [days, hours, minutes, seconds].into_iter().all(is_number);
+    are_numbers.then(|| format!("{days}d {hours}h {minutes}m {seconds}s"))
 }
 
 /// Reads a duration as whole milliseconds.
@@ -50,6 +76,12 @@ mod tests {
             ("0s", 0),
             (" 3s ", 3_000),
             ("1h30m", 5_400_000),
+            ("10min", 600_000),
+            ("2H", 7_200_000),
+            ("2 Hours 30 min", 9_000_000),
+            ("1w", 604_800_000),
+            ("12:00:00", 43_200_000),
+            ("1-00:01:02", 86_462_000),
         ] {
             assert_eq!(parse_ms(text), Ok(ms), "{text}");
         }
@@ -64,6 +96,14 @@ mod tests {
             "-1s",
             "5M",
             "5us",
+            "1h30",
+            "1d12",
+            "1 30",
+            "1,5h",
+            "12:00",
+            "-1:00:00",
+            "1h:2:3",
+            "3 months",
             "1x",
             "s",
             "1.s",
@@ -79,5 +119,14 @@ mod tests {
             error.named("--round-deadline"),
             "invalid duration \"x\" for --round-deadline (example: 90s)"
         );
+    }
+
+    #[test]
+    fn a_time_that_deletes_data_needs_its_unit() {
+        for text in ["365", " 0 ", "1.5"] {
+            let error = parse_with_unit(text).expect_err(text).to_string();
+            assert!(error.contains("without a unit") && error.contains("30d"), "{error}");
+        }
+        assert_eq!(parse_with_unit("365d"), parse("365d"));
     }
 }

@@ -5,23 +5,37 @@ use std::path::Path;
 use serde_json::Value;
 
 use crate::error::SettingsError;
+use crate::{text_file, toml_text};
 
-/// Returns the keys, with dots for their sections, and their values as text.
-pub(crate) fn read(path: &Path) -> Result<Vec<(String, String)>, SettingsError> {
+/// Bytes of a settings file.
+const FILE_BYTES_MAX: usize = 1 << 20;
+
+/// A key of the file.
+pub(crate) struct Entry {
+    /// With dots for its sections.
+    pub name: String,
+    /// The items of a list are separated by commas.
+    pub text: String,
+    /// `None` if the value is no list.
+    pub items: Option<Vec<String>>,
+}
+
+pub(crate) fn read(path: &Path) -> Result<Vec<Entry>, SettingsError> {
     let shown = path.display().to_string();
-    let text = std::fs::read_to_string(path).map_err(|error| SettingsError::Unreadable {
-        path: shown.clone(),
-        cause: error.to_string(),
+    let text = text_file::read(path, FILE_BYTES_MAX).map_err(|error| {
+        SettingsError::Unreadable { path: shown.clone(), cause: error.to_string() }
     })?;
     let unparsable = |cause: String| SettingsError::Unparsable {
         path: shown.clone(),
         cause: cause.split_whitespace().collect::<Vec<_>>().join(" "),
     };
-    let value: Value = if path.extension().is_some_and(|ending| ending == "json") {
+    let is_json = path.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("json"));
+    let value: Value = if is_json {
+        // serde_json limits the depth itself.
         serde_json::from_str(&text).map_err(|error| unparsable(error.to_string()))?
     } else {
-        let table: toml::Table =
-            toml::from_str(&text).map_err(|error| unparsable(error.to_string()))?;
+        let table =
+            toml_text::parse(&text, &|_| true).map_err(|error| unparsable(error.to_string()))?;
         serde_json::to_value(table).map_err(|error| unparsable(error.to_string()))?
     };
     let mut flat = Vec::new();
@@ -29,7 +43,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<(String, String)>, SettingsError> 
     Ok(flat)
 }
 
-fn flatten(prefix: &str, value: &Value, flat: &mut Vec<(String, String)>) {
+fn flatten(prefix: &str, value: &Value, flat: &mut Vec<Entry>) {
     match value {
         Value::Object(fields) => {
             for (name, value) in fields {
@@ -38,7 +52,11 @@ fn flatten(prefix: &str, value: &Value, flat: &mut Vec<(String, String)>) {
             }
         }
         Value::Null => {}
-        value => flat.push((prefix.to_owned(), plain(value))),
+        value => flat.push(Entry {
+            name: prefix.to_owned(),
+            text: plain(value),
+            items: value.as_array().map(|items| items.iter().map(plain).collect()),
+        }),
     }
 }
 

@@ -85,6 +85,11 @@ impl Key {
         self.arg.replace(['.', '-'], "_")
     }
 
+    /// Whether the items of this list may contain commas.
+    pub(crate) fn has_pairs(&self) -> bool {
+        self.value_name == Some("PAIRS")
+    }
+
     /// Returns the meaning and the default, as Markdown.
     fn described(&self) -> (&'static str, String) {
         match (self.doc.split_once(". Default: "), self.default) {

@@ -13,8 +13,9 @@
 //! | help, and row in the reference | the doc comment: one paragraph of Markdown |
 //! | form of the value | the type; a `Vec` is a list with commas |
 //!
-//! The flag of a list can be repeated if it has `number_of_values = 1`. Other attributes of
-//! structopt have no effect.
+//! The flag of a list can be repeated if it has `number_of_values = 1`. With the `value_name`
+//! `PAIRS`, the items of a list in a file may contain commas. Other attributes of structopt have no
+//! effect.
 //!
 //! A file overrides the default, a variable the file, and a flag the variable. Every value
 //! remembers its source, and errors name it.
@@ -31,6 +32,8 @@ pub mod program;
 mod settings;
 pub mod shared;
 pub mod size;
+pub mod text_file;
+pub mod toml_text;
 pub mod usage;
 pub mod values;
 

@@ -44,6 +44,8 @@ pub struct Origin {
     key: String,
     flag: &'static str,
     text: String,
+    /// `Some` if a file has the value as a list.
+    items: Option<Vec<String>>,
     source: Source,
 }
 
@@ -165,6 +167,7 @@ impl Merged {
             key: name.to_owned(),
             flag: key.flag,
             text: text.to_owned(),
+            items: None,
             source,
         };
         let default = |key: &Key| match key.default {
@@ -173,13 +176,13 @@ impl Merged {
         };
         let mut origins: Vec<Origin> = keys.iter().map(default).collect();
         if let Some(path) = file {
-            for (name, text) in file::read(path)? {
+            for file::Entry { name, text, items } in file::read(path)? {
                 let at = keys
                     .iter()
                     .position(|key| key.name == name || key.aliases.contains(&name.as_str()));
                 let at = at.ok_or_else(|| unknown(path, &name, &keys))?;
-                origins[at] =
-                    origin(&keys[at], &name, &text, Source::File(path.display().to_string()));
+                let source = Source::File(path.display().to_string());
+                origins[at] = Origin { items, ..origin(&keys[at], &name, &text, source) };
             }
         }
         for (name, text) in environment {
@@ -236,13 +239,20 @@ fn checked_values<'a>(key: &Key, origin: &'a Origin) -> Result<Vec<&'a str>, Set
         return Err(SettingsError::Missing { key: key.name.clone(), flag: origin.flag() });
     }
     if key.is_list {
-        let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
+        let items: Vec<&str> = match &origin.items {
+            Some(items) if key.has_pairs() => items.iter().map(String::as_str).collect(),
+            _ => text.split(',').collect(),
+        };
+        let items = items.into_iter().map(str::trim).filter(|item| !item.is_empty());
         let checked = |item| {
             (key.validator)(item)
                 .map(|()| item)
                 .map_err(|cause| origin.invalid(format!("`{item}`: {cause}")))
         };
         return items.map(checked).collect();
+    }
+    if let Some([first, _, ..]) = origin.items.as_deref() {
+        return Err(origin.invalid(format!("expected one value, such as {first:?}, not a list")));
     }
     if (text.is_empty() && key.default.is_none()) || (text == "false" && key.value_name.is_none()) {
         return Ok(Vec::new());

@@ -36,6 +36,18 @@ impl From<Millis> for Duration {
     }
 }
 
+/// A [duration] after which data is deleted, in whole milliseconds. Its text needs a unit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Age(pub u64);
+
+impl FromStr for Age {
+    type Err = InvalidValue;
+
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
+        duration::parse_with_unit(text).map(|age| Self(age.as_millis() as u64))
+    }
+}
+
 /// A [size].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bytes(pub u64);

@@ -4,12 +4,21 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 
+use raftgrid_config::text_file;
+
 use crate::error::{Error, Result};
+
+/// Bytes of a `pyproject.toml` or `uv.lock`.
+const PROJECT_FILE_BYTES_MAX: usize = 16 << 20;
 
 /// The file system of the machine that submits a job.
 pub trait Files {
-    /// Returns `None` if the file doesn't exist, or isn't text.
+    /// Returns `None` if the file doesn't exist, is too large, or isn't text.
     fn read(&self, path: &Path) -> Option<String>;
+
+    fn exists(&self, path: &Path) -> bool {
+        self.read(path).is_some()
+    }
 
     /// Returns a path that is the same for all spellings of this folder.
     fn canonical(&self, folder: &Path) -> Option<PathBuf>;
@@ -40,7 +49,11 @@ pub struct LocalFiles;
 
 impl Files for LocalFiles {
     fn read(&self, path: &Path) -> Option<String> {
-        std::fs::read_to_string(path).ok()
+        text_file::read(path, PROJECT_FILE_BYTES_MAX).ok()
+    }
+
+    fn exists(&self, path: &Path) -> bool {
+        path.is_file()
     }
 
     fn canonical(&self, folder: &Path) -> Option<PathBuf> {

@@ -2,10 +2,9 @@
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use raftgrid_config::{text_file, toml_text};
 use raftgrid_proto::limits::{DAG_TASKS_MAX, TASK_DATA_BYTES_MAX};
 use raftgrid_proto::task_types::TRAINING;
 use raftgrid_proto::v1::{
@@ -14,16 +13,13 @@ use raftgrid_proto::v1::{
 };
 use serde::Serialize;
 use serde_json::{Map, Value as Json, json};
-use toml::{Table, Value};
 
 use crate::error::{Error, Result};
 use crate::files::{Files, LocalFiles, folder_of};
-use crate::{constraints, inputs, keys, requirements};
+use crate::{constraints, inputs, keys, overrides, requirements};
 
 /// Bytes of a job file.
-const JOB_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// Sections around the key of a setting. Deeper tables could overflow the stack.
-const SETTING_DEPTH_MAX: usize = 32;
+const JOB_FILE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Bytes of a path. Each step of a dag copies some paths.
 const PATH_BYTES_MAX: usize = 4_096;
 const HINT: &str = "the tables in docs/reference/job-files.md";
@@ -49,21 +45,22 @@ impl JobFile {
 
     /// Returns the paths of the files without which no task can start.
     pub fn needed_files(&self) -> Vec<PathBuf> {
-        let Some(folder) = &self.folder else { return Vec::new() };
-        let names = self.tasks().map(TaskSpec::get_requirements_file);
-        let requirements = names.filter(|name| !name.is_empty()).map(|name| folder.join(name));
-        Vec::from_iter(BTreeSet::from_iter(self.scripts.iter().cloned().chain(requirements)))
+        if self.folder.is_none() {
+            return Vec::new();
+        }
+        let files = self.scripts.iter().cloned().chain(self.package_files());
+        Vec::from_iter(BTreeSet::from_iter(files))
     }
 
-    /// Fails if a task would get the packages of a lock file that is out of date.
-    pub fn check_locks(&self, files: &dyn Files) -> Result<()> {
-        for lock in self.needed_files() {
-            if let Some(package) = requirements::unlocked(files, &lock) {
-                let cause = format!("{} lacks {package} of its pyproject.toml", lock.display());
-                return Err(Error::new(cause, "uv lock"));
-            }
-        }
-        Ok(())
+    /// Fails if a task would get a file of packages that is out of date, or that uv can't use.
+    pub fn check_packages(&self, files: &dyn Files) -> Result<()> {
+        self.package_files().try_for_each(|path| requirements::check(files, &path))
+    }
+
+    fn package_files(&self) -> impl Iterator<Item = PathBuf> {
+        let names: BTreeSet<&str> = self.tasks().map(TaskSpec::get_requirements_file).collect();
+        let names = names.into_iter().filter(|name| !name.is_empty());
+        names.filter_map(|name| Some(self.folder.as_ref()?.join(name)))
     }
 }
 
@@ -77,27 +74,16 @@ pub fn read(path: &Path, settings: &[String]) -> Result<JobFile> {
         )
     };
     let is_stdin = path == Path::new("-");
-    let bytes = if is_stdin {
-        read_limited(std::io::stdin())
+    let text = if is_stdin {
+        text_file::read_from(std::io::stdin(), JOB_FILE_BYTES_MAX)
     } else {
-        File::open(path).and_then(read_limited)
+        text_file::read(path, JOB_FILE_BYTES_MAX)
     };
-    let bytes = bytes.map_err(|error| unreadable(error.to_string()))?;
-    if bytes.len() as u64 > JOB_FILE_BYTES_MAX {
-        return Err(unreadable(format!("it has more than {} MiB", JOB_FILE_BYTES_MAX >> 20)));
-    }
-    let text = String::from_utf8(bytes).map_err(|error| unreadable(error.to_string()))?;
+    let text = text.map_err(|error| unreadable(error.to_string()))?;
     parse(&text, folder_of(path), settings).map_err(|error| match is_stdin {
         true => error,
         false => Error { cause: format!("{}: {}", path.display(), error.cause), ..error },
     })
-}
-
-/// Reads at most one byte more than a job file may have.
-fn read_limited(source: impl Read) -> std::io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    source.take(JOB_FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-    Ok(bytes)
 }
 
 /// `folder` is where the scripts are.
@@ -188,48 +174,14 @@ fn join(folder: &Path, name: &str) -> Result<PathBuf> {
 
 /// Parses the text, and overrides its keys with `settings`.
 fn read_keys(text: &str, settings: &[String]) -> Result<keys::File> {
-    let mut table: Table = toml::from_str(text).map_err(|error| {
-        let line = error
-            .span()
-            .map_or(0, |span| text[..text.floor_char_boundary(span.start)].lines().count().max(1));
-        Error::new(format!("line {line}: {}", error.message()), HINT)
-    })?;
+    let mut table = toml_text::parse(text, &keys::is_text)
+        .map_err(|error| Error::new(error.to_string(), HINT))?;
     for setting in settings {
-        set(&mut table, setting)?;
+        overrides::set(&mut table, setting)?;
     }
     table.try_into().map_err(|error: toml::de::Error| {
         Error::new(error.to_string().split_whitespace().collect::<Vec<_>>().join(" "), HINT)
     })
-}
-
-/// Sets `a.b=value`. The value is text if it is no TOML, or if it is a variable or a constraint.
-fn set(table: &mut Table, setting: &str) -> Result<()> {
-    let hint = "--set matmul.n=256";
-    let wrong = |why: &str| Error::new(format!("--set {setting}: {why}"), hint);
-    let (key, value) = setting.split_once('=').ok_or_else(|| wrong("there is no `=`"))?;
-    let parsed = toml::from_str::<Table>(&format!("value = {value}"))
-        .ok()
-        .and_then(|mut one| one.remove("value"));
-    let mut parts: Vec<&str> = key.trim().split('.').collect();
-    let last =
-        parts.pop().filter(|last| !last.is_empty()).ok_or_else(|| wrong("there is no key"))?;
-    if parts.len() > SETTING_DEPTH_MAX {
-        return Err(wrong("the key has too many parts"));
-    }
-    // As a number, 3.10 would become 3.1.
-    let is_text = matches!(
-        parts[..],
-        [_, "env" | "constraints" | "labels"] | ["dag", _, _, "env" | "constraints" | "labels"]
-    );
-    let parsed = parsed.filter(|parsed| !is_text || parsed.is_str());
-    let parsed = parsed.unwrap_or_else(|| Value::String(value.to_owned()));
-    let mut at = table;
-    for part in parts {
-        let inner = at.entry(part.to_owned()).or_insert_with(|| Value::Table(Table::new()));
-        at = inner.as_table_mut().ok_or_else(|| wrong(&format!("`{part}` is not a section")))?;
-    }
-    at.insert(last.to_owned(), parsed);
-    Ok(())
 }
 
 /// Returns null if the section isn't given.
@@ -390,13 +342,13 @@ fn task_spec(task: keys::Task, scripts: &mut Scripts<'_>) -> Result<TaskSpec> {
         spec.mut_limits().memory_bytes = memory_limit;
     }
     let of_table = task.constraints.iter().map(|(key, value)| constraints::of_table(key, &value.0));
-    let required = task.require.iter().map(|text| constraints::constraint("require", text));
-    spec.constraints = of_table.chain(required).collect::<Result<_>>()?;
-    spec.preferences = task
-        .prefer
-        .iter()
-        .map(|text| constraints::preference("prefer", text))
-        .collect::<Result<_>>()?;
+    let required = task.require.iter().map(|text| constraints::parse("require", text));
+    for constraints in of_table.chain(required) {
+        spec.constraints.extend(constraints?);
+    }
+    for text in &task.prefer {
+        spec.preferences.extend(constraints::preferences("prefer", text)?);
+    }
     let label = |(key, keys::Text(value))| Label { key, value, ..Label::default() };
     spec.env = task.env.into_iter().map(label).collect();
     spec.labels = task.labels.into_iter().map(label).collect();
@@ -409,7 +361,7 @@ fn task_spec(task: keys::Task, scripts: &mut Scripts<'_>) -> Result<TaskSpec> {
 
 fn checkpoints(task: &keys::Task) -> Result<Option<CheckpointSpec>> {
     let rules = CheckpointSpec {
-        resume_args: task.resume_args.clone().into(),
+        resume_args: task.resume_args.iter().map(|word| word.0.clone()).collect(),
         marker: task.checkpoint_marker.clone(),
         pattern: task.checkpoint_pattern.clone(),
         quiet_ms: task.checkpoint_quiet.0,

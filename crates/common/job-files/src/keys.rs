@@ -10,6 +10,25 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 use toml::Value;
 
+/// Tables of a section that have only text.
+pub(crate) const TEXT_TABLES: [&str; 3] = ["env", "constraints", "labels"];
+/// Lists of a section that have only text.
+const TEXT_LISTS: [&str; 4] = ["argv", "args", "resume_args", "sites"];
+
+/// Returns the keys from the section on. A step of a dag has the same sections as a file.
+pub(crate) fn within_step(keys: &[String]) -> &[String] {
+    match keys {
+        [dag, _, rest @ ..] if dag == "dag" => rest,
+        _ => keys,
+    }
+}
+
+/// Whether a number under these keys is meant as text, so that `3.10` must not become `3.1`.
+pub(crate) fn is_text(keys: &[String]) -> bool {
+    let [section, key, ..] = within_step(keys) else { return false };
+    section != "sweep" && TEXT_TABLES.iter().chain(&TEXT_LISTS).any(|name| name == key)
+}
+
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct File {
@@ -59,7 +78,7 @@ pub(crate) struct Task {
     pub(crate) outputs: Vec<String>,
     pub(crate) optional_outputs: Vec<String>,
     pub(crate) checkpoints: Option<String>,
-    pub(crate) resume_args: Vec<String>,
+    pub(crate) resume_args: Vec<Text>,
     pub(crate) checkpoint_marker: String,
     pub(crate) checkpoint_pattern: String,
     pub(crate) checkpoint_quiet: Milliseconds,
@@ -80,7 +99,7 @@ pub(crate) enum Requirements {
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Command {
-    argv: Vec<String>,
+    argv: Vec<Text>,
     env: Option<BTreeMap<String, Text>>,
     stdin: Option<String>,
     inputs: Option<BTreeMap<String, String>>,
@@ -91,7 +110,7 @@ pub(crate) struct Command {
 pub(crate) struct Python {
     script: Option<String>,
     code: Option<String>,
-    args: Option<Vec<String>>,
+    args: Option<Vec<Text>>,
     env: Option<BTreeMap<String, Text>>,
     stdin: Option<String>,
     config: Option<AnyValue>,
@@ -102,10 +121,10 @@ pub(crate) struct Python {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Torchrun {
     script: String,
-    args: Option<Vec<String>>,
+    args: Option<Vec<Text>>,
     env: Option<BTreeMap<String, Text>>,
     inputs: Option<BTreeMap<String, String>>,
-    nnodes: Option<String>,
+    nnodes: Option<Text>,
     nproc_per_node: Option<u32>,
     max_restarts: Option<u32>,
     rdzv_conf: Option<String>,
@@ -132,7 +151,7 @@ pub(crate) struct Train {
     pub(crate) elastic: bool,
     pub(crate) rounds: Option<u64>,
     #[serde(default)]
-    pub(crate) args: Vec<String>,
+    pub(crate) args: Vec<Text>,
     pub(crate) config: Option<AnyValue>,
     pub(crate) inputs: Option<BTreeMap<String, String>>,
     #[serde(default)]

@@ -14,6 +14,7 @@ mod files;
 pub mod inputs;
 mod job_file;
 mod keys;
+mod overrides;
 pub mod requirements;
 
 pub use error::Error;

@@ -9,10 +9,8 @@
 //! - An expression with several times follows the wall clock. It has no ticks in a skipped hour and
 //!   ticks in both passes of a repeated hour.
 
-use std::str::FromStr;
-
 use chrono::{DateTime, Duration, LocalResult, NaiveDateTime, Offset, TimeZone, Utc};
-use chrono_tz::Tz;
+use chrono_tz::{TZ_VARIANTS, Tz};
 use croner::JobType;
 use croner::parser::{CronParser, Seconds, Year};
 
@@ -54,12 +52,16 @@ impl Cron {
     pub fn parse(line: &str, zone: &str, after_ms: u64) -> Result<Self, CronError> {
         let zone = match zone {
             "" => Tz::UTC,
-            name => Tz::from_str(name).map_err(|_| CronError::Zone(name.to_owned()))?,
+            name => find_zone(name).ok_or_else(|| CronError::Zone(name.to_owned()))?,
         };
         let wrong = |cause: String| CronError::Line { line: line.to_owned(), cause };
-        let parser =
-            CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).build();
-        let pattern = parser.parse(line).map_err(|cause| wrong(cause.to_string()))?;
+        let fields = if line.trim().eq_ignore_ascii_case("@midnight") { "@daily" } else { line };
+        let parser = CronParser::builder()
+            .seconds(Seconds::Disallowed)
+            .year(Year::Disallowed)
+            .dom_and_dow(needs_both_days(fields))
+            .build();
+        let pattern = parser.parse(fields).map_err(|cause| wrong(cause.to_string()))?;
         let has_fixed_time = pattern.determine_job_type() == JobType::FixedTime;
         let cron = Self { pattern, zone, has_fixed_time };
         match cron.next(after_ms) {
@@ -171,6 +173,18 @@ impl Cron {
         }
         DateTime::from_timestamp(late, 0)
     }
+}
+
+fn find_zone(name: &str) -> Option<Tz> {
+    TZ_VARIANTS.iter().copied().find(|zone| zone.name().eq_ignore_ascii_case(name.trim()))
+}
+
+/// In Vixie cron, the day of the month or the weekday must match. If one of these fields begins
+/// with `*`, both must.
+fn needs_both_days(line: &str) -> bool {
+    let starts_with_star =
+        |at| line.split_whitespace().nth(at).is_some_and(|it| it.starts_with('*'));
+    starts_with_star(2) || starts_with_star(4)
 }
 
 #[cfg(test)]
@@ -292,5 +306,15 @@ mod tests {
         }
         assert_eq!(wrong("0 0 31 2 *", ""), "cron: \"0 0 31 2 *\" never comes");
         assert!(wrong("* * * * *", "Europe/Wien").contains("Europe/Wien"));
+    }
+
+    #[test]
+    fn days_and_names_are_those_of_vixie_cron() {
+        // A Friday.
+        let begin = "2026-05-01T12:00:00Z";
+        assert_eq!(ticks("0 0 */2 * 1", "", begin, 2), ["05-11 00:00", "05-25 00:00"]);
+        assert_eq!(ticks("0 0 3 * 1", "", begin, 2), ["05-03 00:00", "05-04 00:00"]);
+        assert_eq!(ticks("@midnight", "utc", begin, 1), ["05-02 00:00"]);
+        assert_eq!(ticks("@daily", "europe/vienna", begin, 1), ["05-01 22:00"]);
     }
 }

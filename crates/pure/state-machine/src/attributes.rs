@@ -1,6 +1,7 @@
 //! Attributes of nodes, and constraints on them.
 
 use std::borrow::Cow;
+use std::cmp::Ordering;
 
 use raftgrid_proto::v1::{Constraint, Gpu, Node, Operator};
 
@@ -73,20 +74,32 @@ pub(crate) fn matches(constraint: &Constraint, found: Option<&str>) -> bool {
         Operator::OP_IN => {
             found.is_some_and(|found| constraint.values.iter().any(|value| value == found))
         }
-        Operator::OP_AT_LEAST => {
-            numbers(found, wanted).is_some_and(|(found, wanted)| found >= wanted)
-        }
-        Operator::OP_AT_MOST => {
-            numbers(found, wanted).is_some_and(|(found, wanted)| found <= wanted)
-        }
+        Operator::OP_AT_LEAST => compare(found, wanted).is_some_and(Ordering::is_ge),
+        Operator::OP_AT_MOST => compare(found, wanted).is_some_and(Ordering::is_le),
         Operator::OP_EXISTS => found.is_some(),
         Operator::OP_NOT_EXISTS => found.is_none(),
     }
 }
 
-/// Parses both as numbers. Returns `None` if one of them isn't a number.
-fn numbers(found: Option<&str>, wanted: &str) -> Option<(Number, Number)> {
-    Some((number(found?)?, number(wanted)?))
+/// Compares both as versions if `wanted` is one, and else as numbers. Returns `None` if that fails.
+fn compare(found: Option<&str>, wanted: &str) -> Option<Ordering> {
+    let found = found?;
+    let Some(wanted) = version(wanted) else { return number(found)?.partial_cmp(&number(wanted)?) };
+    // A suffix doesn't count, as in 2.1.0+cu121. Neither do further parts: 12.4.1 is at most v12.4.
+    let found = found.trim().trim_start_matches(['v', 'V']);
+    let found = found.split(|sign: char| !sign.is_ascii_digit() && sign != '.').next()?;
+    let mut found = parts(found.trim_end_matches('.'))?;
+    found.resize(wanted.len(), 0);
+    Some(found.cmp(&wanted))
+}
+
+/// Parses `v12.4`. No constraint has such a bound before cluster version 2.
+pub(crate) fn version(text: &str) -> Option<Vec<u64>> {
+    parts(text.strip_prefix('v')?)
+}
+
+fn parts(version: &str) -> Option<Vec<u64>> {
+    version.split('.').map(|part| part.parse().ok()).collect()
 }
 
 /// A number. Whole numbers are compared exactly, all others as floats.
@@ -107,12 +120,12 @@ impl Number {
 
 impl PartialEq for Number {
     fn eq(&self, other: &Self) -> bool {
-        self.partial_cmp(other) == Some(std::cmp::Ordering::Equal)
+        self.partial_cmp(other) == Some(Ordering::Equal)
     }
 }
 
 impl PartialOrd for Number {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         match (self, other) {
             (Self::Whole(a), Self::Whole(b)) => Some(a.cmp(b)),
             (a, b) => a.real().partial_cmp(&b.real()),
@@ -226,5 +239,21 @@ mod tests {
         assert!(
             check_constraint(&node, &constraint("arch", Operator::OP_EQUAL, &["mine"])).is_ok()
         );
+    }
+
+    #[test]
+    fn versions_are_compared_part_by_part() {
+        for (found, wanted, order) in [
+            ("12.9", "v12.10", Some(Ordering::Less)),
+            ("12.9", "v12.4.1", Some(Ordering::Greater)),
+            ("3.11", "v3.9", Some(Ordering::Greater)),
+            ("12.4.1", "v12.4", Some(Ordering::Equal)),
+            ("12", "v12.0.1", Some(Ordering::Less)),
+            ("v2.1.0+cu121", "v2.1.0", Some(Ordering::Equal)),
+            ("none", "v1", None),
+            ("12.9", "12.10", Some(Ordering::Greater)),
+        ] {
+            assert_eq!(compare(Some(found), wanted), order, "{found} and {wanted}");
+        }
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use raftgrid_config::Program;
 use raftgrid_config::shared::{GossipSettings, LogSettings};
-use raftgrid_config::values::{Bytes, HostPort, HostPortOrOff, Millis, Preset};
+use raftgrid_config::values::{Age, Bytes, HostPort, HostPortOrOff, Millis, Preset};
 use raftgrid_mirror::Address;
 use raftgrid_proto::v1::AccessRole;
 use raftgrid_rpc::rule::user_role;
@@ -141,7 +141,7 @@ pub struct ControldSettings {
     #[structopt(long, name = "jwt.roles_claim", value_name = "CLAIM", default_value = "roles")]
     pub jwt_roles_claim: String,
     /// List of `VALUE=ROLE`. The strongest role that matches wins.
-    #[structopt(long, name = "jwt.roles", value_name = "LIST", parse(try_from_str = claim_role))]
+    #[structopt(long, name = "jwt.roles", value_name = "PAIRS", parse(try_from_str = claim_role))]
     pub jwt_roles: Vec<(String, AccessRole)>,
     /// Role if nothing matches. Without it, such a JWT is refused.
     #[structopt(
@@ -155,7 +155,7 @@ pub struct ControldSettings {
     #[structopt(long, name = "jwt.groups_claim", value_name = "CLAIM", default_value = "groups")]
     pub jwt_groups_claim: String,
     /// List of `VALUE=GROUP`. The first pair that matches wins, otherwise the group is `shared`.
-    #[structopt(long, name = "jwt.groups", value_name = "LIST", parse(try_from_str = claim_group))]
+    #[structopt(long, name = "jwt.groups", value_name = "PAIRS", parse(try_from_str = claim_group))]
     pub jwt_groups: Vec<(String, String)>,
 
     /// Also run a worker in this process.
@@ -225,7 +225,7 @@ pub struct ControldSettings {
     /// the leader's value counts. A replica keeps a live log as long after its last output. Replies
     /// for retried requests are kept as long, but between two minutes and a day.
     #[structopt(long, name = "retention.age", value_name = "TIME", default_value = "90d")]
-    pub retention_age: Millis,
+    pub retention_age: Age,
     /// How many ended jobs are kept for each group, and how many tasks without a job. Jobs that
     /// made a model don't count.
     #[structopt(long, name = "retention.max", value_name = "N", default_value = "10000")]
@@ -233,7 +233,7 @@ pub struct ControldSettings {
     /// How long older versions of [keys](etcd-api.md) are kept, unless there are too many; the
     /// leader's value counts.
     #[structopt(long, name = "kv.history", value_name = "TIME", default_value = "1h")]
-    pub kv_history: Millis,
+    pub kv_history: Age,
     /// How often an idle watch of the etcd API reports its progress, if it asks for that.
     #[structopt(long, name = "kv.progress_interval", value_name = "TIME", default_value = "10m")]
     pub kv_progress_interval: Millis,
@@ -360,5 +360,50 @@ mod tests {
             (settings.gossip.gossip_addr.as_deref(), settings.gossip.gossip_seeds.len()),
             (Some("a:3"), 2)
         );
+    }
+
+    fn loaded(name: &str, content: &[u8]) -> Result<Settings, String> {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join(name);
+        std::fs::write(&path, content).expect("writable");
+        let given = [("node_id", "1"), ("data_dir", "/d")];
+        Settings::load(Some(&path), &given).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_name_of_ldap_keeps_its_commas_or_is_refused() {
+        let name = "cn=vision,ou=groups,dc=lab,dc=org";
+        let groups = |value: String| {
+            loaded("a.toml", format!("jwt.groups = {value}").as_bytes())
+                .map(|settings| settings.jwt_groups.clone())
+        };
+        let pair = |value: &str, group: &str| (value.to_owned(), group.to_owned());
+        assert_eq!(
+            groups(format!("['{name}=vision', 'Lab, North=north']")),
+            Ok(vec![pair(name, "vision"), pair("Lab, North", "north")])
+        );
+        assert_eq!(groups("'a=x, b=y'".into()), Ok(vec![pair("a", "x"), pair("b", "y")]));
+        for wrong in [format!("'{name}=vision'"), "['a=x,b=y']".into()] {
+            assert!(groups(wrong).is_err_and(|error| error.contains("one item of a list")));
+        }
+    }
+
+    #[test]
+    fn a_file_of_settings_means_what_it_says_or_is_refused() {
+        let region = |name, content| loaded(name, content).map(|it| it.region.clone());
+        assert_eq!(region("a.toml", b"region = 3.10"), Ok(Some("3.10".into())));
+        assert_eq!(region("A.JSON", b"\xef\xbb\xbf{\"region\": \"eu\"}"), Ok(Some("eu".into())));
+        let deep = format!("x = {}1{}", "{a.a.a.a.a.a.a.a.a.a=".repeat(79), "}".repeat(79));
+        for (name, text, part) in [
+            ("a.toml", "retention.age = 365", "`retention.age` = `365`"),
+            ("a.toml", "kv.history = '24'", "without a unit"),
+            ("a.toml", "region = ['eu', 'us']", "not a list"),
+            ("a.toml", &deep, "levels deep"),
+            ("a.json", &"[".repeat(100_000), "recursion limit"),
+            ("a.toml", &" ".repeat(2 << 20), "more than 1 MiB"),
+        ] {
+            let error = loaded(name, text.as_bytes()).expect_err(part);
+            assert!(error.contains(part), "{error}");
+        }
     }
 }

@@ -125,6 +125,9 @@ pub(crate) fn claim_role(text: &str) -> Result<(String, AccessRole), Malformed> 
     Ok((value, user_role(role).map_err(Malformed::new)?))
 }
 
+/// Each distinguished name of a group has one of these.
+const LDAP_ATTRIBUTES: [&str; 5] = ["cn", "ou", "dc", "o", "uid"];
+
 /// Reads `VALUE=GROUP`.
 pub(crate) fn claim_group(text: &str) -> Result<(String, String), Malformed> {
     let (value, group) = claim_pair(text)?;
@@ -132,9 +135,19 @@ pub(crate) fn claim_group(text: &str) -> Result<(String, String), Malformed> {
     Ok((value, group.to_owned()))
 }
 
-/// The value of a claim may contain `=`.
+/// The value of a claim may contain `=` and commas, as the names of LDAP do.
 fn claim_pair(text: &str) -> Result<(String, &str), Malformed> {
     let pair = text.rsplit_once('=').filter(|(value, _)| !value.is_empty());
+    // A flag or a variable is split at each comma, also inside such a name.
+    let is_part_of_name = |value: &str| LDAP_ATTRIBUTES.contains(&value.to_lowercase().trim());
+    let has_several_pairs =
+        text.contains(',') && text.split(',').all(|part| part.matches('=').count() == 1);
+    if has_several_pairs || pair.is_some_and(|(value, _)| is_part_of_name(value)) {
+        return Err(Malformed::new(
+            "the commas are ambiguous; make each pair one item of a list in the settings file, \
+             such as [\"cn=vision,dc=lab=NAME\", \"staff=NAME\"]",
+        ));
+    }
     pair.map(|(value, name)| (value.trim().to_owned(), name.trim()))
         .ok_or_else(|| Malformed::new("expected VALUE=NAME"))
 }

@@ -11,6 +11,7 @@ mod encodings;
 mod fragments;
 mod gossip;
 mod http;
+mod job_files;
 mod messages;
 mod requests;
 mod tar_files;
@@ -21,7 +22,7 @@ pub use choices::Choices;
 /// Returns whether the reader has accepted the input.
 pub type Target = fn(&mut Choices<'_>) -> bool;
 
-pub const TARGETS: [(&str, Target); 8] = [
+pub const TARGETS: [(&str, Target); 9] = [
     ("tensors", tensors::read),
     ("encodings", encodings::aggregate),
     ("bundles", bundles::unpack),
@@ -30,6 +31,7 @@ pub const TARGETS: [(&str, Target); 8] = [
     ("gossip", gossip::exchange),
     ("requests", requests::serve),
     ("http", http::serve),
+    ("job_files", job_files::read),
 ];
 
 #[cfg(test)]

@@ -161,5 +161,5 @@ def _text(fields: Dict[str, Any], name: str) -> Optional[str]:
 def _read_text(path: Union[str, Path]) -> Hidden:
     if path == "-":
         return Hidden(sys.stdin.read(ACCESS_FILE_BYTES_MAX))
-    with open(path, encoding="utf-8", errors="replace") as file:
+    with open(path, encoding="utf-8-sig", errors="replace") as file:
         return Hidden(file.read(ACCESS_FILE_BYTES_MAX))

@@ -14,8 +14,10 @@ from .._generated import job_pb2
 from ..errors import Refused
 from ._connection import JOBS, Connection
 
-_PROJECT_FILES = ("pyproject.toml", "uv.lock", "requirements.txt")
-"""A replica gets no other file that it asks for."""
+_PROJECT_FILES = ("pyproject.toml", "uv.lock")
+"""A replica gets the text of no other file that it asks for."""
+_OTHER_PACKAGE_FILES = ("requirements.txt", "environment.yml", "environment.yaml", "Pipfile")
+"""It only learns that these exist."""
 
 
 class JobFile(NamedTuple):
@@ -32,10 +34,10 @@ class JobFile(NamedTuple):
 def read_file(connection: Connection, path: Path, settings: Mapping[str, Any]) -> JobFile:
     """`settings` replace keys, such as `train.rounds`. Raises Refused."""
     try:
-        text = path.read_text(encoding="utf-8")
+        text = path.read_text(encoding="utf-8-sig")
         return _read(connection, text, path.parent.resolve(), settings)
     except (OSError, UnicodeDecodeError) as error:
-        raise Refused(f"failed to read job file {path}: {error}; try: a TOML file") from None
+        raise Refused(f"failed to read job file {path}: {error}; try: TOML in UTF-8") from None
     except Refused as error:
         raise Refused(f"{path}: {error}") from None
 
@@ -77,9 +79,9 @@ def _project_files(paths: Iterable[str]) -> Dict[str, str]:
     texts = {}
     for wire_path in paths:
         path = from_wire(wire_path)
-        if path.name in _PROJECT_FILES and path.is_file():
-            is_small = path.stat().st_size <= PROJECT_FILE_BYTES_MAX
-            texts[wire_path] = path.read_text("utf-8", "replace") if is_small else ""
+        if path.name in _PROJECT_FILES + _OTHER_PACKAGE_FILES and path.is_file():
+            is_sent = path.name in _PROJECT_FILES and path.stat().st_size <= PROJECT_FILE_BYTES_MAX
+            texts[wire_path] = path.read_text("utf-8-sig", "replace") if is_sent else ""
     return texts
 
 

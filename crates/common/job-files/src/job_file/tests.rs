@@ -337,3 +337,61 @@ fn a_small_file_cannot_make_much_work() {
     let deep = format!("{}b=1", "a.".repeat(100_000));
     assert!(parse("", Path::new("/jobs"), &[deep]).is_err());
 }
+
+const PYTHON: &str = "type = 'python'\npython.code = ''\n";
+
+#[test]
+fn no_file_or_setting_is_nested_deeply_enough_to_end_a_thread() {
+    let key = vec!["a"; 40].join(".");
+    let nested = |levels| format!("{}1{}", format!("{{{key}=").repeat(levels), "}".repeat(levels));
+    let line = wrong(&format!("{PYTHON}python.config = {}", nested(40)));
+    assert!(line.starts_with("line 3: ") && line.contains("levels deep"), "{line}");
+    for setting in [format!("python.config={}", nested(40)), format!("{key}={}", nested(1))] {
+        let error = parse(PYTHON, Path::new("/jobs"), &[setting]).expect_err("too deep");
+        assert!(error.cause.contains("levels deep") && error.cause.len() < 300, "{error}");
+    }
+}
+
+#[test]
+fn a_setting_has_the_type_that_people_mean_or_is_refused() {
+    let config = |value: &str| {
+        parse(PYTHON, Path::new("/jobs"), &[format!("python.config.x={value}")])
+            .map(|file| json_of(&file.spec.task_data)["config"]["x"].clone())
+    };
+    for (value, wanted) in [
+        ("False", json!(false)),
+        ("TRUE", json!(true)),
+        (".5", json!(0.5)),
+        ("-1.e-3", json!(-0.001)),
+        ("[1, 0.5]", json!([1, 0.5])),
+        ("none", json!("none")),
+        ("\"None\"", json!("None")),
+        ("1#2", json!("1#2")),
+        ("12:30", json!("12:30")),
+        ("1.2.3", json!("1.2.3")),
+        ("007", json!("007")),
+    ] {
+        assert_eq!(config(value).expect(value), wanted);
+    }
+    for value in ["None", "null", "[True, False]", "(0.9, 0.99)", "{'a': 1}", "[a,b]"] {
+        assert!(config(value).expect_err(value).cause.contains("python.config.x"));
+    }
+}
+
+#[test]
+fn numbers_in_the_place_of_text_stay_as_they_are_written() {
+    let file = parsed(
+        "type = 'torchrun'\ntask.env = { V = 3.10, U = 0o22 }\ntask.run_timeout = 12:00:00\n\
+         [torchrun]\nscript = 'a.py'\nnnodes = 2\nargs = ['--lr', 0.10, 1e-3, 7]",
+    );
+    let task = file.spec.get_task();
+    assert_eq!([&task.env[0].value, &task.env[1].value], ["0o22", "3.10"]);
+    assert_eq!(task.run_timeout_ms, 43_200_000);
+    let data = json_of(&file.spec.task_data);
+    assert_eq!(data["args"], json!(["--lr", "0.10", "1e-3", "7"]));
+    assert_eq!(data["nnodes"], "2");
+    let settings = ["dag.a.command.argv=['python', 3.10]".to_owned()];
+    let file = parse("type = 'dag'\ndag.a.type = 'command'", Path::new("/"), &settings);
+    let step = &file.expect("valid").spec.dag[0];
+    assert_eq!(json_of(&step.task_data)["argv"], json!(["python", "3.10"]));
+}

@@ -55,6 +55,10 @@ fn invalid_placement_settings_are_refused_with_the_field() {
             "a number is needed",
         ),
         (
+            submit("t", |spec| spec.constraints.push(constraint("a", Operator::OP_AT_LEAST, "v1"))),
+            "first upgrade all replicas",
+        ),
+        (
             submit("t", |spec| spec.constraints.push(constraint("a", Operator::OP_EXISTS, "x"))),
             "take no value",
         ),

@@ -31,7 +31,7 @@ fn read(request: ReadJobFileRequest) -> ReadJobFileResponse {
     let files = SentFiles::new(texts.collect());
     let folder = Path::new(&request.folder);
     let job = raftgrid_job_files::parse_with(&files, &request.text, folder, &request.settings)
-        .and_then(|job| job.check_locks(&files).map(|()| job));
+        .and_then(|job| job.check_packages(&files).map(|()| job));
     let text = |path: PathBuf| path.display().to_string();
     let mut response = ReadJobFileResponse::new();
     match job {

@@ -204,6 +204,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "gossip",
             "http",
             "http-api",
+            "job-files",
             "worker",
             "fake-replica",
         ],

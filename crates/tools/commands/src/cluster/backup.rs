@@ -30,7 +30,7 @@ pub struct Backup {
     #[structopt(
         long,
         requires = "keep",
-        parse(try_from_str = duration::parse),
+        parse(try_from_str = duration::parse_with_unit),
         value_name = "TIME"
     )]
     pub every: Option<Duration>,

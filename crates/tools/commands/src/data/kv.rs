@@ -1,10 +1,13 @@
 //! `gridctl kv`: replicated keys and values.
 
-use std::io::{IsTerminal, Read};
+use std::fs::File;
+use std::io::IsTerminal;
 use std::path::PathBuf;
 
 use raftgrid_base::hex;
 use raftgrid_client::Client;
+use raftgrid_config::text_file::{ReadError, read_bytes};
+use raftgrid_proto::limits::KV_VALUE_BYTES_MAX;
 use raftgrid_proto::v1::KeyValue;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
@@ -162,26 +165,21 @@ fn absent(key: &str) -> Failure {
 
 /// Reads the file of `@FILE`, or standard input for `@-`. Other values are returned as they are.
 fn read_value(value: &str) -> Result<Vec<u8>> {
-    match value.strip_prefix('@') {
-        None => Ok(value.as_bytes().to_vec()),
-        Some("-") => {
-            let mut bytes = Vec::new();
-            let read = std::io::stdin().lock().read_to_end(&mut bytes);
-            read.map_err(|error| {
-                Failure::usage(
-                    format!("failed to read standard input: {error}"),
-                    "gridctl kv put KEY @FILE",
-                )
-            })?;
-            Ok(bytes)
+    let (source, bytes) = match value.strip_prefix('@') {
+        None => return Ok(value.as_bytes().to_vec()),
+        Some("-") => ("standard input", read_bytes(std::io::stdin(), KV_VALUE_BYTES_MAX)),
+        Some(path) => {
+            let file = File::open(path).map_err(ReadError::from);
+            (path, file.and_then(|file| read_bytes(file, KV_VALUE_BYTES_MAX)))
         }
-        Some(path) => std::fs::read(path).map_err(|error| {
-            Failure::usage(
-                format!("failed to read {path}: {error}"),
-                "the path of a file that you may read",
-            )
-        }),
-    }
+    };
+    bytes.map_err(|error| {
+        let hint = match error {
+            ReadError::TooLarge(_) => "gridctl artifact push FILE",
+            _ => "the path of a file that you may read",
+        };
+        Failure::usage(format!("failed to read {source}: {error}"), hint)
+    })
 }
 
 fn show(context: &Context, key: &str, value: &[u8], revision: u64, newline: bool) {
@@ -220,4 +218,15 @@ fn key_json(key: &KeyValue) -> Value {
         "revision": key.get_revision(),
         "job": key.get_job_id(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_is_read_only_up_to_the_limit_of_a_value() {
+        let error = read_value("@/dev/zero").expect_err("it is endless").to_string();
+        assert!(error.contains("more than 3 MiB") && error.contains("artifact push"), "{error}");
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::io::{IsTerminal, Read};
 
+use raftgrid_config::text_file;
 use raftgrid_proto::limits::SECRET_BYTES_MAX;
 use raftgrid_proto::v1::{DeleteSecretRequest, ListSecretsRequest, PutSecretRequest, SecretInfo};
 use raftgrid_rpc::methods::{DELETE_SECRET, LIST_SECRETS, PUT_SECRET};
@@ -82,17 +83,44 @@ pub fn run(context: &Context, command: Secret) -> Result<()> {
 
 /// An argument would show the value in the list of processes and in the shell's history.
 fn value_of(name: &str) -> Result<String> {
-    // The name may be NAME=VALUE, so no error repeats it.
-    let wrong = |cause: String| Failure::usage(cause, "gridctl secret put NAME <FILE");
-    let mut value = String::new();
-    if !std::io::stdin().is_terminal() {
-        let read = std::io::stdin().take(SECRET_BYTES_MAX as u64 + 2).read_to_string(&mut value);
-        read.map_err(|error| wrong(format!("failed to read standard input: {error}")))?;
+    let value =
+        if std::io::stdin().is_terminal() { String::new() } else { read(std::io::stdin())? };
+    if !value.is_empty() {
+        return Ok(value);
     }
-    match value.strip_suffix('\n').unwrap_or(&value) {
-        "" => std::env::var(name).map_err(|_| {
-            wrong("the value is neither on standard input nor in that variable".into())
-        }),
-        value => Ok(value.to_owned()),
+    // The name may be NAME=VALUE, so no error repeats it.
+    let missing = |_| wrong("the value is neither on standard input nor in that variable".into());
+    // A shell keeps the carriage return of a file from Windows.
+    Ok(std::env::var(name).map_err(missing)?.trim_end_matches('\r').to_owned())
+}
+
+/// Returns the text with the line ends of Unix, and without the white space around it.
+fn read(source: impl Read) -> Result<String> {
+    // UTF-16 and CRLF need more bytes than the value. The cluster checks the exact limit.
+    let text = text_file::read_from(source, 4 * SECRET_BYTES_MAX)
+        .map_err(|error| wrong(format!("failed to read standard input: {error}")))?;
+    Ok(text.trim().replace("\r\n", "\n").replace('\r', "\n"))
+}
+
+fn wrong(cause: String) -> Failure {
+    Failure::usage(cause, "gridctl secret put NAME <FILE")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_does_not_depend_on_the_editor_that_saved_it() {
+        for file in [
+            &b"a b\nc\n"[..],
+            b"a b\r\nc\r\n",
+            b"a b\rc\r",
+            b"\na b\nc  \n\n",
+            b"\xef\xbb\xbfa b\nc",
+            b"\xff\xfea\0 \0b\0\r\0\n\0c\0",
+        ] {
+            assert_eq!(read(file).expect("text"), "a b\nc");
+        }
     }
 }

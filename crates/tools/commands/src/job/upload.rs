@@ -46,7 +46,7 @@ pub(crate) fn upload(
 
 fn pack(file: &JobFile) -> Result<Option<Bundle>> {
     let Some(folder) = &file.folder else { return Ok(None) };
-    file.check_locks(&LocalFiles)?;
+    file.check_packages(&LocalFiles)?;
     bundle::pack(folder, &file.needed_files(), &inputs::local_paths(&file.spec)).map(Some)
 }
 

@@ -1,6 +1,6 @@
 //! The flags that say where a task runs, which resources it needs, and when it runs.
 
-use raftgrid_job_files::constraints::{constraint, preference};
+use raftgrid_job_files::constraints;
 use raftgrid_proto::v1::{GangSpec, Label, TaskSpec};
 use raftgrid_terminal::failure::{Failure, Result};
 use structopt::StructOpt;
@@ -47,10 +47,10 @@ impl Placement {
         spec.preemptible |= self.preemptible;
         self.resources.put(&mut spec);
         for text in &self.require {
-            spec.mut_constraints().push(constraint("--require", text)?);
+            spec.mut_constraints().extend(constraints::parse("--require", text)?);
         }
         for text in &self.prefer {
-            spec.mut_preferences().push(preference("--prefer", text)?);
+            spec.mut_preferences().extend(constraints::preferences("--prefer", text)?);
         }
         for text in &self.label {
             let (key, value) = text.split_once('=').ok_or_else(|| {

@@ -1,11 +1,11 @@
 //! `gridctl task run`: runs a program, or a task of any type with its input as JSON.
 
-use std::fs;
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
 use raftgrid_client::Client;
+use raftgrid_config::text_file;
 use raftgrid_proto::v1::{
     JobSpec, SubmitTaskRequest, SubmitTaskResponse, Task, TaskSpec, TaskStatus,
 };
@@ -260,7 +260,7 @@ fn exit_status(task: &Task) -> u8 {
 /// Reads `--data`. Checks that it is JSON, because only the worker would find the mistake.
 fn data(given: &str) -> Result<Vec<u8>> {
     let text = match given.strip_prefix('@') {
-        Some(file) => fs::read_to_string(file).map_err(|error| {
+        Some(file) => text_file::read(Path::new(file), TASK_DATA_BYTES_MAX).map_err(|error| {
             Failure::new(format!("failed to read {file}: {error}"), "--data '{…}' or --data @FILE")
         })?,
         None => given.to_owned(),
@@ -284,6 +284,8 @@ fn data(given: &str) -> Result<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
@@ -322,6 +324,7 @@ mod tests {
         fs::write(&file, "[1]").expect("written");
         assert_eq!(data(&format!("@{}", file.display())).expect("JSON"), b"[1]");
         assert!(data("@/nowhere.json").unwrap_err().to_string().contains("/nowhere.json"));
+        assert!(data("@/dev/zero").unwrap_err().to_string().contains("more than 128 KiB"));
     }
 
     #[test]

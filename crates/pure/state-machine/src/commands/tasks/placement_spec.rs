@@ -6,7 +6,7 @@
 use raftgrid_proto::limits::JOB_NAME_BYTES_MAX;
 use raftgrid_proto::v1::{Constraint, JobSpec, Operator, TaskSpec};
 
-use crate::attributes::number;
+use crate::attributes::{number, version};
 use crate::commands::jobs::job_types::TRAIN;
 use crate::error::Fault;
 use crate::limits::{LABELS_MAX, NOTE_BYTES_MAX, PREFERENCE_WEIGHT_MAX, TRAINERS_MAX};
@@ -15,10 +15,13 @@ use crate::read;
 use crate::reply::invalid;
 use crate::text_limits::{check_bytes, check_name};
 
+/// The cluster version from which a constraint can compare versions.
+const VERSIONS_SINCE: u64 = 2;
+
 pub(crate) fn check_placement(machine: &Machine<'_>, spec: &TaskSpec) -> Result<(), Fault> {
     spec.constraints
         .iter()
-        .try_for_each(|constraint| check_constraint("spec.constraints", constraint))?;
+        .try_for_each(|constraint| check_constraint(machine, "spec.constraints", constraint))?;
     if spec.preferences.len() > LABELS_MAX || spec.labels.len() > LABELS_MAX {
         return Err(invalid(
             "spec",
@@ -26,7 +29,7 @@ pub(crate) fn check_placement(machine: &Machine<'_>, spec: &TaskSpec) -> Result<
         ));
     }
     for preference in &spec.preferences {
-        check_constraint("spec.preferences", preference.get_wanted())?;
+        check_constraint(machine, "spec.preferences", preference.get_wanted())?;
         check_weight("spec.preferences.weight", preference.weight)?;
     }
     if spec.labels.iter().any(|label| label.key.is_empty()) {
@@ -45,7 +48,11 @@ pub(crate) fn check_placement(machine: &Machine<'_>, spec: &TaskSpec) -> Result<
     Ok(())
 }
 
-fn check_constraint(field: &str, constraint: &Constraint) -> Result<(), Fault> {
+fn check_constraint(
+    machine: &Machine<'_>,
+    field: &str,
+    constraint: &Constraint,
+) -> Result<(), Fault> {
     let Constraint { key, value, values, .. } = constraint;
     if key.is_empty() {
         return Err(invalid(field, "a key must not be empty"));
@@ -60,7 +67,12 @@ fn check_constraint(field: &str, constraint: &Constraint) -> Result<(), Fault> {
     match constraint.operator {
         Operator::OP_EQUAL | Operator::OP_NOT_EQUAL => check_no_list(),
         Operator::OP_AT_LEAST | Operator::OP_AT_MOST => {
-            if number(value).is_none() {
+            let is_version = version(value).is_some();
+            if is_version && machine.meta.cluster_version < VERSIONS_SINCE {
+                let why = format!("{key}: to compare versions, first upgrade all replicas");
+                return Err(invalid(field, why));
+            }
+            if !is_version && number(value).is_none() {
                 return Err(invalid(field, format!("{key}: a number is needed, is \"{value}\"")));
             }
             check_no_list()
