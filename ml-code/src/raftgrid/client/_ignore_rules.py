@@ -1,16 +1,22 @@
 """Decides which files git or a `.raftgridignore` ignores, as `gridctl` does.
 
 The format is that of https://git-scm.com/docs/gitignore, with choices such as `*.{pem,key}`.
+A `.raftgridignore` comes before git, and git never ignores a file that it tracks. A line with `!`
+and a path, such as `!data/vocab.txt`, also reaches into an ignored folder.
 """
 
 from __future__ import annotations
 
+import enum
+import itertools
 import os
 import re
+import subprocess
 from pathlib import Path
-from typing import List, NamedTuple, Optional, Pattern, Tuple
+from typing import FrozenSet, Iterable, List, NamedTuple, Optional, Pattern, Tuple
 
 from .._generated.packing_rules import IGNORE_FILE
+from ..errors import Refused
 
 _TOKEN = re.compile(r"(?:^|(?<=/))\*\*(?:/|$)|\[[!^]?.[^\]]*\]|\{[^{}]*\}|\\.|.")
 
@@ -21,13 +27,20 @@ class _Rule(NamedTuple):
     needs_folder: bool
 
 
-class RuleFile:
-    """The rules of one file, for the paths below `root`. A missing file has none."""
+class Verdict(enum.Enum):
+    """What the rules say about a file or folder."""
 
-    def __init__(self, path: Path, root: Path) -> None:
+    TRAVELS = enum.auto()
+    IGNORED_BY_GIT = enum.auto()
+    IGNORED_BY_US = enum.auto()
+
+
+class RuleFile:
+    """The rules of one file, for the paths below `root`."""
+
+    def __init__(self, lines: Iterable[str], root: Path) -> None:
         self._root = root
-        rules = map(_to_rule, _text_of(path).splitlines())
-        self._rules = [rule for rule in rules if rule is not None]
+        self._rules = [rule for rule in map(_to_rule, lines) if rule is not None]
 
     def ignores(self, path: Path, is_folder: bool) -> Optional[bool]:
         """Returns False if a rule with `!` names the path, and None if no rule does. Rules for the
@@ -41,34 +54,112 @@ class RuleFile:
         return None
 
 
+class OwnRules(RuleFile):
+    """The `.raftgridignore` of a folder, which may be missing. Raises Refused."""
+
+    def __init__(self, folder: Path) -> None:
+        path = folder / IGNORE_FILE
+        try:
+            lines = path.read_text("utf-8-sig").split("\n") if os.path.isfile(path) else []
+        except (OSError, UnicodeDecodeError) as error:
+            raise Refused(f"failed to read {path}: {error}; try: save it as UTF-8") from None
+        super().__init__(lines, folder)
+        with_path = [it for it in lines if it.startswith("!") and "/" in it.rstrip().rstrip("/")]
+        self.exceptions = RuleFile(with_path, folder)
+        self._patterns = [line[1:].rstrip().split("/") for line in with_path]
+
+    def may_name_something_in(self, folder: Path) -> bool:
+        for parts in self._patterns:
+            plain = list(itertools.takewhile(lambda it: not re.search(r"[*?[{\\]", it), parts))
+            start = self._root.joinpath(*plain)
+            if start.is_relative_to(folder) or (plain != parts and folder.is_relative_to(start)):
+                return True
+        return False
+
+
 class IgnoreRules(NamedTuple):
     """All rules for the entries of one folder. The file that is nearest to the folder is first."""
 
-    ours: Tuple[RuleFile, ...] = ()
+    ours: Tuple[OwnRules, ...] = ()
     of_git: Tuple[RuleFile, ...] = ()
     """Empty outside of a repository."""
+    tracked: FrozenSet[Path] = frozenset()
+    tracked_folders: FrozenSet[Path] = frozenset()
+    """The folders above the `tracked` files."""
+    verdict: Verdict = Verdict.TRAVELS
+    """That of the folder itself."""
+    uses_git: bool = True
 
     @classmethod
-    def above(cls, folder: Path) -> IgnoreRules:
-        """Returns the rules of the folders above an absolute path."""
-        rules = cls()
-        for parent in reversed(folder.parents):
-            rules = rules.enter(parent)
-        return rules
+    def of(cls, folder: Path, uses_git: bool = True) -> IgnoreRules:
+        """Returns the rules for an absolute path, with those of the folders above it."""
+        rules = cls(uses_git=uses_git)
+        for path in (*reversed(folder.parents), folder):
+            rules = rules.with_files_of(path)
+        return rules.with_tracked(folder) if rules.of_git else rules
 
-    def enter(self, folder: Path) -> IgnoreRules:
-        """Adds the rules of the next folder."""
+    def enter(self, folder: Path, verdict: Verdict) -> IgnoreRules:
+        """Returns the rules for an entry that is a folder."""
+        rules = self.with_files_of(folder)._replace(verdict=verdict)
+        return rules.with_tracked(folder) if self._is_repository(folder) else rules
+
+    def _is_repository(self, folder: Path) -> bool:
+        return self.uses_git and os.path.exists(folder / ".git")
+
+    def with_files_of(self, folder: Path) -> IgnoreRules:
         of_git = self.of_git
-        if os.path.exists(folder / ".git"):
+        if self._is_repository(folder):
             excluded = _repository_of(folder) / "info/exclude"
-            of_git = (RuleFile(excluded, folder), _rules_of_user(folder))
+            of_git = (_rules_of_git(excluded, folder), _rules_of_user(folder))
         if of_git:
-            of_git = (RuleFile(folder / ".gitignore", folder), *of_git)
-        return IgnoreRules((RuleFile(folder / IGNORE_FILE, folder), *self.ours), of_git)
+            of_git = (_rules_of_git(folder / ".gitignore", folder), *of_git)
+        return self._replace(ours=(OwnRules(folder), *self.ours), of_git=of_git)
 
-    def ignores(self, path: Path, is_folder: bool) -> bool:
-        verdicts = (file.ignores(path, is_folder) for file in self.ours + self.of_git)
-        return next((verdict for verdict in verdicts if verdict is not None), False)
+    def with_tracked(self, folder: Path) -> IgnoreRules:
+        tracked = _tracked_files(folder)
+        parents = {path.parent for path in tracked}
+        folders = frozenset(it for parent in parents for it in (parent, *parent.parents))
+        return self._replace(tracked=tracked, tracked_folders=folders)
+
+    def judge(self, path: Path, is_folder: bool) -> Verdict:
+        def is_ignored_by(files: Iterable[RuleFile]) -> Optional[bool]:
+            answers = (file.ignores(path, is_folder) for file in files)
+            return next((answer for answer in answers if answer is not None), None)
+
+        by_us = is_ignored_by(self.ours)
+        if by_us:
+            return Verdict.IGNORED_BY_US
+        if is_ignored_by(file.exceptions for file in self.ours) is False:
+            return Verdict.TRAVELS
+        verdict = self.verdict
+        if by_us is None and verdict is Verdict.TRAVELS and is_ignored_by(self.of_git):
+            verdict = Verdict.IGNORED_BY_GIT
+        is_tracked = verdict is Verdict.IGNORED_BY_GIT and path in self.tracked
+        return Verdict.TRAVELS if is_tracked else verdict
+
+    def reach_into(self, folder: Path, verdict: Verdict) -> bool:
+        """Whether something in this folder may travel. An ignored folder may be a whole data set,
+        so it is only listed then."""
+        return (
+            verdict is Verdict.TRAVELS
+            or (verdict is Verdict.IGNORED_BY_GIT and folder in self.tracked_folders)
+            or any(file.may_name_something_in(folder) for file in self.ours)
+        )
+
+
+def _tracked_files(folder: Path) -> FrozenSet[Path]:
+    """Without the program git, only the patterns count."""
+    # A repository's settings could name a program as the monitor.
+    command = ["git", "-c", "core.fsmonitor=", "ls-files", "-z"]
+    try:
+        listed = subprocess.run(command, cwd=folder, capture_output=True, check=False).stdout
+    except OSError:
+        return frozenset()
+    return frozenset(folder / os.fsdecode(name) for name in listed.split(b"\0") if name)
+
+
+def _rules_of_git(path: Path, root: Path) -> RuleFile:
+    return RuleFile(_text_of(path).splitlines(), root)
 
 
 def _repository_of(folder: Path) -> Path:
@@ -83,7 +174,8 @@ def _rules_of_user(root: Path) -> RuleFile:
     settings = Path(os.environ.get("XDG_CONFIG_HOME") or home / ".config", "git")
     text = _text_of(home / ".gitconfig") + "\n" + _text_of(settings / "config")
     named = re.search(r'(?im)^\s*excludesfile\s*=\s*"?(.+?)"?\s*$', text)
-    return RuleFile(Path(os.path.expanduser(named[1])) if named else settings / "ignore", root)
+    path = Path(os.path.expanduser(named[1])) if named else settings / "ignore"
+    return _rules_of_git(path, root)
 
 
 def _text_of(path: Path) -> str:

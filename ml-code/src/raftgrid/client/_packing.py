@@ -16,7 +16,7 @@ from typing import IO, Dict, Iterable, List, Mapping, Sequence, Tuple
 
 from .._generated import packing_rules as rules
 from ..errors import Refused
-from ._ignore_rules import IgnoreRules, RuleFile
+from ._ignore_rules import IgnoreRules, OwnRules, Verdict
 
 _LARGEST_NAMED = 3
 
@@ -56,30 +56,42 @@ class _BundleWalk:
     def __init__(self, root: Path, inputs: Sequence[Path]) -> None:
         self._root = root
         self._inputs = {path.resolve() for path in inputs}
-        self._own_rules = RuleFile(root / rules.IGNORE_FILE, root)
-        self._file_count = 0
+        self._own_rules = OwnRules(root)
+        self._counts = Counter(folders=1)
         self._bytes_by_part: Counter[str] = Counter()
         self.content = Content()
 
     def run(self) -> None:
-        self._visit(self._root, IgnoreRules.above(self._root), ())
+        self._visit(self._root, IgnoreRules.of(self._root), ())
 
-    def _visit(self, folder: Path, outer: IgnoreRules, above: Tuple[Path, ...]) -> None:
+    def _visit(self, folder: Path, ignore_rules: IgnoreRules, above: Tuple[Path, ...]) -> None:
         """`above` has the real paths of the folders on the way, to which no link may return."""
-        ignore_rules = outer.enter(folder)
         above = (*above, folder.resolve())
         for path in sorted(folder.iterdir()):
             name = path.relative_to(self._root).as_posix()
-            is_folder = os.path.isdir(path)
-            is_plain = path.resolve() not in above if is_folder else os.path.isfile(path)
-            if not is_plain or ignore_rules.ignores(path, is_folder) or self._stays(path):
-                self.content.left_out.append(name)
-                continue
-            self.content.entries[name] = path
-            if is_folder:
-                self._visit(path, ignore_rules, above)
+            if self._add(path, ignore_rules, above):
+                self.content.entries[name] = path
+                self._count(name, path)
             else:
-                self._count(name, path.stat().st_size)
+                self.content.left_out.append(name)
+
+    def _add(self, path: Path, ignore_rules: IgnoreRules, above: Tuple[Path, ...]) -> bool:
+        """Adds the content of a folder, and returns whether the path travels. An ignored folder
+        only does if something in it does."""
+        is_folder = os.path.isdir(path)
+        verdict = ignore_rules.judge(path, is_folder)
+        if not is_folder:
+            return verdict is Verdict.TRAVELS and os.path.isfile(path) and not self._stays(path)
+        is_open = ignore_rules.reach_into(path, verdict) and path.resolve() not in above
+        if not is_open or self._stays(path):
+            return False
+        entries_before = len(self.content.entries)
+        left_out_before = len(self.content.left_out)
+        self._visit(path, ignore_rules.enter(path, verdict), above)
+        if verdict is Verdict.TRAVELS or len(self.content.entries) > entries_before:
+            return True
+        del self.content.left_out[left_out_before:]
+        return False
 
     def _stays(self, path: Path) -> bool:
         is_folder = path.is_dir()
@@ -88,14 +100,16 @@ class _BundleWalk:
         is_wanted = self._own_rules.ignores(path, is_folder) is False
         return is_generated or is_input or (not is_wanted and looks_like_credential(path))
 
-    def _count(self, name: str, size_bytes: int) -> None:
-        """Raises Refused at the first file that is too much. The rest may be a whole disk."""
-        self._file_count += 1
+    def _count(self, name: str, path: Path) -> None:
+        """Raises Refused at the first entry that is too much. The rest may be a whole disk."""
+        kind = "folders" if path.is_dir() else "files"
+        size_bytes = path.stat().st_size if kind == "files" else 0
+        self._counts.update({kind: 1, "bytes": size_bytes})
         self._bytes_by_part[name.partition("/")[0]] += size_bytes
-        if sum(self._bytes_by_part.values()) > rules.BUNDLE_BYTES_MAX:
+        if self._counts["bytes"] > rules.BUNDLE_BYTES_MAX:
             limit = f"{rules.BUNDLE_BYTES_MAX >> 20} MiB"
-        elif self._file_count > rules.BUNDLE_FILES_MAX:
-            limit = f"{rules.BUNDLE_FILES_MAX} files"
+        elif self._counts[kind] > rules.BUNDLE_FILES_MAX:
+            limit = f"{rules.BUNDLE_FILES_MAX} {kind}"
         else:
             return
         largest = self._bytes_by_part.most_common(_LARGEST_NAMED)
@@ -111,18 +125,17 @@ def files_with_endings(folder: Path, endings: Tuple[str, ...]) -> List[Path]:
     """Returns such files below a folder, even if git ignores them. It leaves out those that are
     generated, or named in a `.raftgridignore`."""
     found = []
-    rules_above = {folder: IgnoreRules.above(folder)}
+    rules_of = {folder: IgnoreRules.of(folder, uses_git=False)}
     for parent, folders, files in os.walk(folder):
         here = Path(parent)
-        ours = rules_above[here].enter(here)._replace(of_git=())
-        folders[:] = [
-            name
-            for name in folders
-            if name not in rules.GENERATED_FOLDERS and not ours.ignores(here / name, True)
-        ]
-        rules_above.update({here / name: ours for name in folders})
+        ours = rules_of.pop(here)
+        for path in (here / name for name in folders if name not in rules.GENERATED_FOLDERS):
+            verdict = ours.judge(path, True)
+            if ours.reach_into(path, verdict):
+                rules_of[path] = ours.enter(path, verdict)
+        folders[:] = [name for name in folders if here / name in rules_of]
         paths = [here / name for name in files if name.endswith(endings)]
-        found += [path for path in paths if path.is_file() and not ours.ignores(path, False)]
+        found += [it for it in paths if it.is_file() and ours.judge(it, False) is Verdict.TRAVELS]
     return found
 
 

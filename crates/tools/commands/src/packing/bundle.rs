@@ -12,8 +12,6 @@ use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use ignore::gitignore::Gitignore;
-use ignore::{DirEntry, Walk, WalkBuilder};
 use raftgrid_job_files::{Files, LocalFiles};
 use raftgrid_proto::packing_rules::{
     BUNDLE_BYTES_MAX, BUNDLE_FILES_MAX, GENERATED_FOLDERS, IGNORE_FILE,
@@ -22,6 +20,7 @@ use raftgrid_terminal::failure::{Failure, Result};
 use sha2::{Digest, Sha256};
 
 use super::credentials;
+use super::ignore_rules::{IgnoreRules, Verdict};
 
 /// Parts of a folder that is too large, which the error names.
 const LARGEST_NAMED: usize = 3;
@@ -67,8 +66,11 @@ pub fn pack(folder: &Path, needed: &[PathBuf], inputs: &[PathBuf]) -> Result<Bun
         )
     })?;
     let digest = Sha256::digest(&tar).into();
-    let ignored = content.ignored(folder);
-    let FolderContent { files, folders, left_out } = content;
+    let FolderContent { files, folders, left_out, ignored, .. } = content;
+    let ignored = ignored.iter().filter(|inside| !files.contains_key(*inside));
+    let names = ignored.filter_map(|inside| Some(inside.file_name()?.display().to_string()));
+    let ignored = Vec::from_iter(BTreeSet::from_iter(names));
+    let folders = Vec::from_iter(folders);
     Ok(Bundle { tar, digest, files: files.into_keys().collect(), folders, left_out, ignored })
 }
 
@@ -78,53 +80,27 @@ struct FolderContent {
     /// orders.
     files: BTreeMap<PathBuf, PathBuf>,
     /// Paths inside the tar.
-    folders: Vec<PathBuf>,
+    folders: BTreeSet<PathBuf>,
     left_out: Vec<PathBuf>,
+    /// The generated and ignored entries and the credentials of `folders`.
+    ignored: Vec<PathBuf>,
+    bytes: u64,
 }
 
 impl FolderContent {
     fn read(folder: &Path, inputs: &[PathBuf]) -> Result<Self> {
-        let mut content = Self::default();
-        let mut bytes = 0_u64;
-        for entry in walk(folder, inputs) {
-            let entry = match entry.map_err(|error| (bad_link(&error), error)) {
-                Ok(entry) => entry,
-                Err((Some(path), _)) => {
-                    content.left_out.push(path.strip_prefix(folder).unwrap_or(&path).to_owned());
-                    continue;
-                }
-                Err((None, error)) => {
-                    let cause = format!("failed to read folder {}: {error}", folder.display());
-                    return Err(Failure::new(cause, "check its permissions"));
-                }
-            };
-            let inside = entry.path().strip_prefix(folder).unwrap_or(entry.path()).to_owned();
-            let kind = entry.file_type();
-            if kind.is_some_and(|kind| kind.is_file()) {
-                bytes = bytes.saturating_add(entry.metadata().map_or(0, |metadata| metadata.len()));
-                content.files.insert(inside, entry.into_path());
-            } else if kind.is_some_and(|kind| kind.is_dir()) {
-                content.folders.push(inside);
-            } else {
-                content.left_out.push(inside);
-            }
-            if bytes > BUNDLE_BYTES_MAX || content.files.len() > BUNDLE_FILES_MAX {
-                // The rest may be a whole disk.
-                break;
-            }
-        }
-        let why = if bytes > BUNDLE_BYTES_MAX {
-            format!("holds more than {} MiB", BUNDLE_BYTES_MAX >> 20)
-        } else if content.files.len() > BUNDLE_FILES_MAX {
-            format!("holds more than {BUNDLE_FILES_MAX} files")
-        } else {
-            return Ok(content);
-        };
+        let root = folder.canonicalize().map_err(|error| unreadable(folder, error))?;
+        let inputs = inputs.iter().filter_map(|input| input.canonicalize().ok()).collect();
+        let mut walk = Walk { root: &root, inputs, above: Vec::new(), content: Self::default() };
+        walk.content.folders.insert(PathBuf::new());
+        walk.visit(&root, &IgnoreRules::of(&root)?)?;
+        let Some(excess) = walk.content.excess() else { return Ok(walk.content) };
         Err(Failure::new(
             format!(
-                "folder {} {why}, and all of it would be uploaded; the largest parts are {}",
+                "folder {} holds more than {excess}, and all of it would be uploaded; the largest \
+                 parts are {}",
                 folder.display(),
-                content.largest()
+                walk.content.largest()
             ),
             format!(
                 "name them in {}, or as inputs, which may have any size",
@@ -133,21 +109,15 @@ impl FolderContent {
         ))
     }
 
-    /// Returns the names of the entries that the walk has skipped, which it doesn't report itself.
-    fn ignored(&self, folder: &Path) -> Vec<String> {
-        let seen: BTreeSet<&PathBuf> =
-            self.files.keys().chain(&self.folders).chain(&self.left_out).collect();
-        let mut names = BTreeSet::new();
-        for inside in &self.folders {
-            let Ok(entries) = fs::read_dir(folder.join(inside)) else { continue };
-            for entry in entries.flatten() {
-                let name = entry.file_name();
-                if !seen.contains(&inside.join(&name)) {
-                    names.insert(name.to_string_lossy().into_owned());
-                }
-            }
+    /// Returns the limit that it exceeds.
+    fn excess(&self) -> Option<String> {
+        if self.bytes > BUNDLE_BYTES_MAX {
+            Some(format!("{} MiB", BUNDLE_BYTES_MAX >> 20))
+        } else if self.files.len() > BUNDLE_FILES_MAX {
+            Some(format!("{BUNDLE_FILES_MAX} files"))
+        } else {
+            (self.folders.len() > BUNDLE_FILES_MAX).then(|| format!("{BUNDLE_FILES_MAX} folders"))
         }
-        names.into_iter().collect()
     }
 
     /// Names the largest entries of the folder.
@@ -170,43 +140,84 @@ impl FolderContent {
     }
 }
 
-/// Walks the files that belong into a bundle: no inputs, generated files or credentials.
-fn walk(folder: &Path, inputs: &[PathBuf]) -> Walk {
-    let mut walk = WalkBuilder::new(folder);
-    walk.hidden(false).ignore(false).add_custom_ignore_filename(IGNORE_FILE).follow_links(true);
-    let inputs: Vec<PathBuf> =
-        inputs.iter().filter_map(|input| input.canonicalize().ok()).collect();
-    let (rules, _no_such_file) = Gitignore::new(folder.join(IGNORE_FILE));
-    walk.filter_entry(move |entry| {
-        let path = entry.path();
-        let is_input =
-            !inputs.is_empty() && path.canonicalize().is_ok_and(|path| inputs.contains(&path));
-        let is_wanted = rules.matched(path, path.is_dir()).is_whitelist();
-        entry.depth() == 0
-            || !(is_generated(entry) || is_input || (!is_wanted && credentials::look_like(path)))
-    });
-    walk.build()
+/// Finds the files that belong into a bundle.
+struct Walk<'a> {
+    root: &'a Path,
+    /// Their real paths.
+    inputs: Vec<PathBuf>,
+    /// The real paths of the folders on the way, to which no link may return.
+    above: Vec<PathBuf>,
+    content: FolderContent,
 }
 
-/// Returns the link that caused the error: it is broken, or leads to a folder above it.
-fn bad_link(error: &ignore::Error) -> Option<PathBuf> {
-    match error {
-        ignore::Error::Loop { child, .. } => Some(child.clone()),
-        ignore::Error::WithDepth { err, .. } => bad_link(err),
-        ignore::Error::WithPath { path, err } => {
-            bad_link(err).or_else(|| path.is_symlink().then(|| path.clone()))
+impl Walk<'_> {
+    fn visit(&mut self, folder: &Path, rules: &IgnoreRules) -> Result<()> {
+        let failed = |error| unreadable(folder, error);
+        self.above.push(folder.canonicalize().map_err(failed)?);
+        for entry in fs::read_dir(folder).map_err(failed)? {
+            if self.content.excess().is_some() {
+                // The rest may be a whole disk.
+                break;
+            }
+            self.add(&entry.map_err(failed)?.path(), rules)?;
         }
-        _ => None,
+        self.above.pop();
+        Ok(())
+    }
+
+    fn add(&mut self, path: &Path, rules: &IgnoreRules) -> Result<()> {
+        let inside = path.strip_prefix(self.root).unwrap_or(path);
+        let is_folder = path.is_dir();
+        let verdict = rules.judge(path, is_folder);
+        let travels = verdict == Verdict::Travels;
+        let is_open = travels || (is_folder && rules.reach_into(path, verdict));
+        let is_circle = || path.canonicalize().is_ok_and(|real| self.above.contains(&real));
+        if !is_open || self.stays(path, is_folder, rules) {
+            self.content.ignored.push(inside.to_owned());
+        } else if is_folder && !is_circle() {
+            self.add_folder(path, verdict, rules)?;
+        } else if let Some(file) = fs::metadata(path).ok().filter(fs::Metadata::is_file) {
+            self.content.bytes = self.content.bytes.saturating_add(file.len());
+            self.content.files.insert(inside.to_owned(), path.to_owned());
+        } else {
+            self.content.left_out.push(inside.to_owned());
+        }
+        Ok(())
+    }
+
+    /// An ignored folder only travels if something in it does.
+    fn add_folder(&mut self, path: &Path, verdict: Verdict, rules: &IgnoreRules) -> Result<()> {
+        let inside = path.strip_prefix(self.root).unwrap_or(path).to_owned();
+        let count = |content: &FolderContent| content.files.len() + content.folders.len();
+        let count_before = count(&self.content);
+        let ignored_before = self.content.ignored.len();
+        self.visit(path, &rules.enter(path, verdict)?)?;
+        if verdict == Verdict::Travels || count(&self.content) > count_before {
+            self.content.folders.insert(inside);
+        } else {
+            self.content.ignored.truncate(ignored_before);
+            self.content.ignored.push(inside);
+        }
+        Ok(())
+    }
+
+    /// Whether it is generated, an input, or a credential.
+    fn stays(&self, path: &Path, is_folder: bool, rules: &IgnoreRules) -> bool {
+        let is_generated = if is_folder {
+            GENERATED_FOLDERS.iter().any(|name| path.ends_with(name))
+        } else {
+            path.extension().is_some_and(|extension| extension == "pyc")
+        };
+        let is_input = !self.inputs.is_empty()
+            && path.canonicalize().is_ok_and(|real| self.inputs.contains(&real));
+        let is_wanted = rules.ask_for(self.root, path, is_folder);
+        is_generated || is_input || (!is_wanted && credentials::look_like(path))
     }
 }
 
-fn is_generated(entry: &DirEntry) -> bool {
-    let is_folder = entry.file_type().is_some_and(|kind| kind.is_dir());
-    if is_folder {
-        GENERATED_FOLDERS.iter().any(|skipped| entry.file_name() == *skipped)
-    } else {
-        entry.path().extension().is_some_and(|extension| extension == "pyc")
-    }
+fn unreadable(folder: &Path, error: io::Error) -> Failure {
+    let cause = format!("failed to read folder {}: {error}", folder.display());
+    Failure::new(cause, "check its permissions")
 }
 
 fn write_tar(content: &FolderContent) -> io::Result<Vec<u8>> {
@@ -222,17 +233,14 @@ fn write_tar(content: &FolderContent) -> io::Result<Vec<u8>> {
         header.set_size(data.len() as u64);
         builder.append_data(&mut header, inside, data)
     };
-    let is_empty = |folder: &&PathBuf| {
-        !folder.as_os_str().is_empty()
-            && !content
-                .files
-                .keys()
-                .chain(&content.folders)
-                .any(|path| path != *folder && path.starts_with(folder))
-    };
-    let mut empty: Vec<&PathBuf> = content.folders.iter().filter(is_empty).collect();
-    empty.sort();
-    for folder in empty {
+    let parents: BTreeSet<&Path> = content
+        .files
+        .keys()
+        .chain(&content.folders)
+        .flat_map(|it| it.ancestors().skip(1))
+        .collect();
+    let is_empty = |it: &&PathBuf| !it.as_os_str().is_empty() && !parents.contains(it.as_path());
+    for folder in content.folders.iter().filter(is_empty) {
         append(folder, tar::EntryType::Directory, 0o755, &[])?;
     }
     for (inside, path) in &content.files {
@@ -406,5 +414,59 @@ mod tests {
         let long = format!("{}/train_data.py", "deep/".repeat(40).trim_end_matches('/'));
         let folder = folder(&["train.py", &long]);
         assert!(names(&pack(&folder.path().join("train.py")).unwrap().tar).contains(&long));
+    }
+
+    fn packed(folder: &Path) -> String {
+        names(&pack(&folder.join("train.py")).expect("it is small").tar).join(" ")
+    }
+
+    #[test]
+    fn a_file_that_git_tracks_travels_although_a_pattern_matches_it() {
+        let folder = folder(&["train.py", "pkg/data/loader.py", "pkg/data/rows", "a.log", "b.log"]);
+        let write = |name, text| fs::write(folder.path().join(name), text).expect("written");
+        write(".gitignore", "data/\n*.log\n.*ignore");
+        for words in ["init --quiet", "add --force pkg/data/loader.py a.log"] {
+            let mut git = std::process::Command::new("git");
+            let Ok(status) = git.args(words.split(' ')).current_dir(&folder).status() else {
+                return eprintln!("skipped: it needs the program git");
+            };
+            assert!(status.success());
+        }
+        assert_eq!(packed(folder.path()), "a.log pkg/data/loader.py train.py");
+        write(IGNORE_FILE, "pkg/\na.log");
+        assert_eq!(packed(folder.path()), "train.py");
+    }
+
+    #[test]
+    fn an_exception_with_a_path_reaches_into_an_ignored_folder() {
+        let files = ["assets/vocab.txt", "assets/a.md", "data/a/small.csv", "data/a/b", "out/a"];
+        let folder = folder(&[&files[..], &["train.py", ".git/HEAD"]].concat());
+        let write = |name, text| fs::write(folder.path().join(name), text).expect("written");
+        write(".gitignore", "assets/\nout/\n.*ignore");
+        write(IGNORE_FILE, "!assets/vocab.txt\n!*.md\ndata/\n!data/**/*.csv\n!out/none");
+        assert_eq!(packed(folder.path()), "assets/vocab.txt data/a/small.csv train.py");
+    }
+
+    #[test]
+    fn rules_count_with_any_line_end_and_encoding_or_are_refused() {
+        let folder = folder(&["train.py", "a", "b"]);
+        let write = |rules| fs::write(folder.path().join(IGNORE_FILE), rules).expect("written");
+        for rules in [&b"a\rb\r"[..], b"\xef\xbb\xbfa\r\nb", b"\xff\xfea\0\r\0\n\0b\0"] {
+            write(rules);
+            assert_eq!(packed(folder.path()), ".raftgridignore train.py");
+        }
+        write(b"# f\xfcr\na");
+        let line = pack(&folder.path().join("train.py")).unwrap_err().to_string();
+        assert!(line.contains(".raftgridignore: it is not text in UTF-8"), "{line}");
+    }
+
+    #[test]
+    fn folders_have_a_limit_too() {
+        let folder = folder(&["train.py"]);
+        for number in 0..BUNDLE_FILES_MAX {
+            fs::create_dir(folder.path().join(number.to_string())).expect("made");
+        }
+        let line = pack(&folder.path().join("train.py")).unwrap_err().to_string();
+        assert!(line.contains("more than 10000 folders"), "{line}");
     }
 }

@@ -3,3 +3,4 @@
 
 pub(crate) mod bundle;
 pub(crate) mod credentials;
+mod ignore_rules;
