@@ -89,6 +89,9 @@ def __getattr__(name: str) -> Any:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from importlib import import_module
 
+    from ._common.job_packages import check_protobuf
+
+    check_protobuf()
     module = import_module(f".{_MODULES[name]}", __name__)
     value = module if _MODULES[name] == name == "schedule" else getattr(module, name)
     globals()[name] = value

@@ -20,9 +20,8 @@ import base64
 import datetime
 import hashlib
 import time
-from typing import Any, Callable, List, Optional, Tuple
+from typing import TYPE_CHECKING, Any, Callable, List, Optional, Tuple
 
-import grpc
 from torch.distributed import Store
 from torch.distributed.elastic.rendezvous import RendezvousHandler, RendezvousParameters
 from torch.distributed.elastic.rendezvous.api import RendezvousConnectionError, RendezvousStateError
@@ -32,11 +31,13 @@ from torch.distributed.elastic.rendezvous.dynamic_rendezvous import (
     create_handler,
 )
 
-from ._client.access_file import find_access
-from ._client.control_plane import Client
+from ._common import job_packages
 from ._generated.wire_limits import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX
 from .errors import RaftgridError
-from .kv import Keys
+
+# torch imports this module in the processes of scripts, too. They may have any protobuf and gRPC.
+if TYPE_CHECKING:
+    from .kv import Keys
 
 CALL_TIMEOUT_S = 60
 """Default of `call_timeout`. It is longer than an election and the restart of a replica."""
@@ -175,6 +176,8 @@ def _key(keys: Keys, run_id: str, name: str) -> str:
 
 
 def _call(call: Callable[[], Any]) -> Any:
+    import grpc
+
     try:
         return call()
     except (RaftgridError, grpc.RpcError) as error:
@@ -184,6 +187,11 @@ def _call(call: Callable[[], Any]) -> Any:
 def create(params: RendezvousParameters) -> RendezvousHandler:
     """Creates the rendezvous handler of one torchrun process. Raises ValueError if the endpoints
     are invalid or missing, and RaftgridError if the access file can't be used."""
+    with job_packages.hidden():
+        from ._client.access_file import find_access
+        from ._client.control_plane import Client
+        from .kv import Keys
+
     access = find_access(endpoints=params.endpoint or None)
     timeout_s = params.get_as_int("call_timeout", CALL_TIMEOUT_S) or CALL_TIMEOUT_S
     keys = Keys.for_task(Client(access), float(timeout_s))

@@ -132,6 +132,11 @@ pub const LEFTOVERS_NAMED_MAX: usize = 5;
 pub const TMPDIR_BYTES_MAX: usize = 60;
 /// Largest uv.lock or pyproject.toml, in bytes.
 pub const LOCK_FILE_BYTES_MAX: u64 = 16 << 20;
+/// Bytes of the file of `--accept-code`.
+pub const ACCEPTED_CODE_BYTES_MAX: usize = 16 << 20;
+/// Time for the outputs of tasks before an announced end of the machine, in milliseconds. The stop
+/// grace comes before it.
+pub const NOTICE_LEAD_MS: u64 = 300_000;
 /// How often the worker asks a cloud for a notice, in milliseconds.
 pub const NOTICE_POLL_MS: u64 = 1_000;
 /// How long the cloud may take to answer, in milliseconds.

@@ -18,5 +18,6 @@ pub(crate) mod pinned;
 pub mod sealed;
 pub(crate) mod snapshots;
 pub(crate) mod task_files;
+mod uv;
 pub(crate) mod venvs;
 pub(crate) mod workspace;

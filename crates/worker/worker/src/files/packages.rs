@@ -5,22 +5,26 @@
 //!
 //! uv resolves for the attempt's Python and all later ones. So each older Python gets its own pin.
 
+use std::cell::OnceCell;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use raftgrid_base::hex;
+use raftgrid_config::text_file;
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::PIN_BYTES_MAX;
+use raftgrid_proto::task_types::TRAIN;
 use raftgrid_proto::v1::Task;
 use raftgrid_proto::{exit_code, pins};
 use sha2::{Digest, Sha256};
 
+use super::uv::{INDEX_LINE, Uv};
 use super::venvs::{Venv, VenvRequest, Venvs};
 use crate::limits::LOCK_FILE_BYTES_MAX;
 use crate::machine::task_user::TaskUser;
 use crate::process::environment::Variables;
-use crate::process::helper::{Helper, Pin, Run};
+use crate::process::helper::{Pin, Run};
 use crate::process::task_data::{SetupError, os_error, script_path};
 
 /// Tasks always get this package from the worker, because both must have the same version.
@@ -29,21 +33,15 @@ const OWN_PACKAGE: &str = "raftgrid";
 const TEXT_FILE: &str = ".raftgrid-requirements.txt";
 /// Begins a pin, before the minor version of the oldest Python for which it holds.
 const PIN_HEAD: &str = "# resolved by uv from Python 3.";
-/// A task must not change what uv has cached, so an environment has copies.
-const SETTINGS: [(&str, &str); 5] = [
-    ("UV_LINK_MODE", "copy"),
-    ("UV_COMPILE_BYTECODE", "1"),
-    ("UV_PYTHON_DOWNLOADS", "never"),
-    ("UV_NO_PROGRESS", "1"),
-    ("UV_NO_WRAP", "1"),
-];
-/// Settings of pip, the variables with which uv takes them, and what separates their values there.
-const FROM_PIP: [(&str, &str, &str); 5] = [
-    ("index-url", "UV_INDEX_URL", " "),
-    ("extra-index-url", "UV_EXTRA_INDEX_URL", " "),
-    ("find-links", "UV_FIND_LINKS", ","),
-    ("trusted-host", "UV_INSECURE_HOST", " "),
-    ("cert", "SSL_CERT_FILE", " "),
+/// What the package raftgrid needs in a trainer, as in its `pyproject.toml`. A job's packages come
+/// before those of the machine.
+const TRAINER_BOUNDS: [&str; 6] = [
+    "numpy>=1.24",
+    "grpcio>=1.76,<2",
+    "protobuf>=6.31.1,<8",
+    "safetensors>=0.4.3",
+    "google-crc32c>=1.5",
+    "blake3>=1",
 ];
 
 /// The files of an attempt.
@@ -93,17 +91,31 @@ impl Source {
         let bundle = project.bundle.ok_or_else(|| missing(&format!("`{path}` needs a bundle")))?;
         let file = script_path(&path, Some(bundle))
             .map_err(|_| missing(&format!("`{path}` is not in the bundle")))?;
-        if fs::metadata(&file).is_ok_and(|found| found.len() > LOCK_FILE_BYTES_MAX) {
-            return Err(missing(&format!("`{path}` has more than {LOCK_FILE_BYTES_MAX} bytes")));
-        }
         let format = match file.file_name().and_then(|name| name.to_str()) {
             Some("uv.lock") => Format::Lock,
             Some("pyproject.toml") => Format::Pyproject,
             _ => Format::Requirements,
         };
-        let text = fs::read_to_string(file)
+        let text = text_file::read(&file, LOCK_FILE_BYTES_MAX as usize)
             .map_err(|error| missing(&format!("failed to read `{path}`: {error}")))?;
         Ok(Some(Self { format, path, text }))
+    }
+
+    fn uv<'a>(
+        &'a self,
+        venvs: &'a Venvs,
+        user: Option<&TaskUser>,
+        folder: &'a Path,
+        index_file: &'a str,
+    ) -> Result<Uv<'a>, SetupError> {
+        Ok(Uv {
+            folder,
+            python: venvs.python(),
+            of_pip: venvs.pip_settings(user)?,
+            index_file,
+            requirements: (self.format == Format::Requirements).then_some(&self.path),
+            has_own_index: OnceCell::new(),
+        })
     }
 
     /// The folder with the file, as uv takes it.
@@ -150,13 +162,15 @@ pub(crate) fn prepare(
         // uv writes into the folders of the packages that it builds.
         user.give(bundle).map_err(os_error("give the task its code"))?;
     }
-    let uv = Uv::new(folder, &venvs.pip_settings(user)?);
-    let [excludes, versions, urls] =
-        ["excludes.txt", "versions.txt", "urls.txt"].map(|name| project.attempt_folder.join(name));
+    let [index, excludes, versions, urls] = ["index", "excludes", "versions", "urls"]
+        .map(|name| project.attempt_folder.join(format!("{name}.txt")));
+    write_readable(&index, INDEX_LINE)?;
     write_readable(&excludes, OWN_PACKAGE)?;
+    let index_file = index.display().to_string();
+    let uv = source.uv(venvs, user, folder, &index_file)?;
     let excludes_flag = format!("--excludes={}", excludes.display());
     let inside = source.project_folder();
-    let mut resolution = || resolve(&uv, venvs.python(), &source, &excludes_flag, run);
+    let mut resolution = || resolve(&uv, project, &source, &excludes_flag, run);
     let pinned = pin_versions(&source, &key, venvs.python_minor(user)?, pin, &mut resolution)?;
     // As a constraint, the commit of a repository would conflict with its branch.
     let (with_url, plain): (Vec<&str>, Vec<&str>) =
@@ -222,18 +236,31 @@ fn pin_versions(
     Ok(pinned)
 }
 
-/// Returns the versions that uv chooses for all platforms.
+/// Returns the versions that uv chooses for all platforms. Only a trainer certainly imports
+/// raftgrid, so only its versions have to suit that package.
 fn resolve(
     uv: &Uv<'_>,
-    python: &str,
+    project: &Project<'_>,
     source: &Source,
     excludes_flag: &str,
     run: Run<'_>,
 ) -> Result<String, SetupError> {
-    let plain = ["--universal", "--no-header", "--no-annotate", "--no-strip-extras", "--quiet"];
-    let words =
-        [&["pip", "compile", "--python", python, excludes_flag], &plain[..], &["--", &source.path]];
-    uv.run(run, "resolve them", &words.concat(), Variables::new())
+    let mut words = vec!["pip", "compile", "--python", uv.python, excludes_flag];
+    words.extend(["--universal", "--no-header", "--no-annotate", "--no-strip-extras", "--quiet"]);
+    let bounds = project.attempt_folder.join("bounds.txt").display().to_string();
+    let is_trainer = project.task.task_type == TRAIN;
+    if is_trainer {
+        write_readable(Path::new(&bounds), &TRAINER_BOUNDS.join("\n"))?;
+        words.extend(["-c", &bounds]);
+    }
+    words.extend(["--", &source.path]);
+    uv.run(run, "resolve them", &words, Variables::new()).map_err(|mut error| {
+        let is_named = |bound: &&str| is_trainer && error.reason.contains(bound);
+        if let Some(bound) = TRAINER_BOUNDS.into_iter().find(is_named) {
+            error.reason = format!("{} (raftgrid needs {bound} in a trainer)", error.reason);
+        }
+        error
+    })
 }
 
 /// Returns `None` for the pin of a `uv.lock`, which names its Pythons itself.
@@ -264,64 +291,6 @@ fn versions_in(resolution: &str, python_minor: u32) -> Result<String, SetupError
         return Err(SetupError::new(exit_code::DATA, why));
     }
     Ok(versions)
-}
-
-/// Runs uv with the machine's settings for pip, such as a mirror of the index.
-struct Uv<'a> {
-    folder: &'a Path,
-    variables: Variables,
-    has_no_index: bool,
-}
-
-impl<'a> Uv<'a> {
-    fn new(folder: &'a Path, of_pip: &Variables) -> Self {
-        let mut variables: Variables =
-            SETTINGS.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
-        for (setting, variable, separator) in FROM_PIP {
-            let values =
-                of_pip.get(setting).map(|values| values.split_whitespace().collect::<Vec<_>>());
-            variables.extend(values.map(|values| (variable.to_owned(), values.join(separator))));
-        }
-        let has_no_index = of_pip
-            .get("no-index")
-            .is_some_and(|it| ["1", "true", "yes", "on"].contains(&it.as_str()));
-        Self { folder, variables, has_no_index }
-    }
-
-    /// `what` is a verb with its object. Returns stdout.
-    fn run(
-        &self,
-        run: Run<'_>,
-        what: &str,
-        words: &[&str],
-        mut variables: Variables,
-    ) -> Result<String, SetupError> {
-        let mut words = [&["uv"], words].concat();
-        if self.has_no_index && words[1] == "pip" {
-            words.insert(3, "--no-index");
-        }
-        variables.extend(self.variables.clone());
-        run(Helper { variables, ..Helper::new(self.folder, &words) })?.map_err(
-            |failed| match failed.code {
-                exit_code::NOT_FOUND => SetupError::new(
-                    exit_code::TRY_AGAIN,
-                    "requirements: the worker has no uv; pip install uv there",
-                ),
-                // No retry finds other versions.
-                _ if failed.reason.contains("unsatisfiable")
-                    && !failed.reason.contains("Python") =>
-                {
-                    SetupError::new(
-                        exit_code::DATA,
-                        format!("requirements: failed to {what}: {}", failed.reason),
-                    )
-                }
-                _ => {
-                    SetupError::new(1, format!("requirements: failed to {what}: {}", failed.reason))
-                }
-            },
-        )
-    }
 }
 
 fn sha256(text: &str) -> String {
@@ -403,5 +372,14 @@ mod tests {
     fn a_carriage_return_hides_no_option_in_a_pin() {
         let pin = "six==1.17.0\r--no-binary :all:\r\n-e .\nidna==3.10\n";
         assert_eq!(Vec::from_iter(requirements_of(pin)), ["six==1.17.0", "idna==3.10"]);
+    }
+
+    #[test]
+    fn the_bounds_of_a_trainer_are_those_of_the_python_package() {
+        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../ml-code/pyproject.toml");
+        let text = fs::read_to_string(file).expect("the checkout has it");
+        for bound in TRAINER_BOUNDS {
+            assert!(text.contains(&format!("{bound:?}")), "{bound}");
+        }
     }
 }

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::config::WorkerConfig;
+use crate::limits::ACCEPTED_CODE_BYTES_MAX;
 use crate::process::task_data::{
     CommandWorkload, MatmulWorkload, PythonWorkload, SetupError, TorchrunWorkload, Workload,
 };
@@ -90,10 +91,10 @@ pub(crate) fn check(config: &WorkerConfig, candidate: &Candidate<'_>) -> Result<
         )));
     }
     // It is read for each task, so a change needs no restart.
-    let list = std::fs::read_to_string(path)
+    let list = raftgrid_config::text_file::read(path, ACCEPTED_CODE_BYTES_MAX)
         .map_err(|error| refusal(format!("can't read its list of code: {error}")))?;
     let digest = candidate.digest();
-    if list.lines().any(|line| line.split_whitespace().next() == Some(&digest)) {
+    if list.split(['\r', '\n']).any(|line| line.split_whitespace().next() == Some(&digest)) {
         return Ok(());
     }
     Err(refusal(format!(
