@@ -19,9 +19,12 @@ fn key_pair() -> Ed25519KeyPair {
 }
 
 fn token(role: &str, expiry_s: u64) -> Token {
+    // As many groups as Microsoft Entra ID puts into a token, each with the length of a UUID.
+    let mut groups: Vec<String> = (1..200).map(|number| format!("{number:036}")).collect();
+    groups.push("cn=cv".to_owned());
     let claims = json!({
         "iss": "https://id.example", "aud": "raftgrid", "sub": "anna", "exp": expiry_s,
-        "realm_access": {"roles": [role]}, "groups": ["cn=cv"],
+        "realm_access": {"roles": [role]}, "groups": groups,
     });
     let parts = [json!({"alg": "EdDSA"}), claims]
         .map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string()));

@@ -18,6 +18,8 @@ const HANDSHAKE_TIMEOUT_MS: i32 = 10_000;
 pub const PING_AFTER: Duration = Duration::from_secs(20);
 /// Open streams of one connection.
 pub const STREAMS_PER_CONNECTION_MAX: i32 = 10_000;
+/// Bytes of the headers of a call. gRPC's 8 KiB are too few for a JWT with many groups.
+const HEADER_BYTES_MAX: i32 = 16 << 10;
 
 /// A port couldn't be opened.
 #[derive(Debug, thiserror::Error)]
@@ -88,6 +90,7 @@ pub fn open(
         // A connection is slow until a handler of another method reads from it
         // (native/flood_guard.h).
         .raw_cfg_string(option_name("raftgrid.open_paths"), open_paths)
+        .raw_cfg_int(option_name("grpc.max_metadata_size"), HEADER_BYTES_MAX)
         // The client decides what it accepts. Those of etcd accept any size.
         .max_send_message_len(-1)
         .reuse_port(false)

@@ -15,8 +15,8 @@ use ring::{digest, hmac};
 
 /// The metadata key of a token. Its value is `Bearer TOKEN`.
 pub const METADATA_KEY: &str = "authorization";
-/// Bytes of a token. A JWT with many groups is long.
-pub const TOKEN_BYTES_MAX: usize = 7_000;
+/// Bytes of a token. A JWT with 200 groups has about 11,000. The headers of a call have 16 KiB.
+pub const TOKEN_BYTES_MAX: usize = 14_000;
 /// Bytes of a token's SHA-256 that are its id.
 const ID_BYTES: usize = 8;
 

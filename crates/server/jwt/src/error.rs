@@ -1,7 +1,5 @@
 //! Why a JWT, or the keys of its provider, can't be used.
 
-use raftgrid_proto::groups::InvalidName;
-
 use crate::limits::JWKS_BYTES_MAX;
 
 /// Why a JWT is refused. Each text is one line for the caller, and never quotes the token.
@@ -40,8 +38,6 @@ pub enum JwtError {
     NoText(String),
     #[error("the JWT has no value in `{0}` that gives a role; ask an admin to check `jwt.roles`")]
     NoRole(String),
-    #[error("the JWT's `{claim}` can't be a name: {why}; ask an admin to change `jwt.name_claim`")]
-    InvalidName { claim: String, why: InvalidName },
 }
 
 /// Why a source of keys can't be used. Each text follows the name of a setting.

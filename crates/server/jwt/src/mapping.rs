@@ -12,6 +12,9 @@ use crate::error::JwtError;
 const SUBJECT: &str = "sub";
 /// Bytes of the subject's SHA-256 that follow a name from another claim.
 const SUBJECT_HASH_BYTES: usize = 8;
+/// Begins a name that is only a hash. A subject that begins so is hashed too, or it could be that
+/// of another user.
+const HASHED_NAME: &str = "sub-sha256:";
 
 /// The name of a claim can be a path, such as `realm_access.roles`.
 #[derive(Clone, Debug)]
@@ -37,21 +40,24 @@ impl Mapping {
         role.ok_or_else(|| JwtError::NoRole(self.roles_claim.clone()))
     }
 
-    /// Refuses a name that doesn't fit. Shortening it, or replacing letters, could merge two users.
+    /// A name that doesn't fit becomes a hash of the subject. Shortening it, or replacing letters,
+    /// could merge two users.
     pub(crate) fn principal(&self, claims: &Value) -> Result<String, JwtError> {
         let found =
             self.groups.iter().find(|(value, _)| has_value(claims, &self.groups_claim, value));
         let group = found.map_or(SHARED, |(_, group)| group.as_str());
-        let mut principal = format!("{group}/{}", text(claims, &self.name_claim)?);
+        let mut name = text(claims, &self.name_claim)?.to_owned();
+        let hash = digest(&SHA256, text(claims, SUBJECT)?.as_bytes());
+        let hash = |bytes: usize| hex::encode(&hash.as_ref()[..bytes]);
         if self.name_claim != SUBJECT {
             // Two users can have the same name, and some providers let users choose their email.
-            let hash = digest(&SHA256, text(claims, SUBJECT)?.as_bytes());
-            principal =
-                format!("{principal}:{}", hex::encode(&hash.as_ref()[..SUBJECT_HASH_BYTES]));
+            name = format!("{name}:{}", hash(SUBJECT_HASH_BYTES));
         }
-        check_principal(&principal)
-            .map_err(|why| JwtError::InvalidName { claim: self.name_claim.clone(), why })?;
-        Ok(principal)
+        let principal = format!("{group}/{name}");
+        if check_principal(&principal).is_ok() && !name.starts_with(HASHED_NAME) {
+            return Ok(principal);
+        }
+        Ok(format!("{group}/{HASHED_NAME}{}", hash(2 * SUBJECT_HASH_BYTES)))
     }
 }
 

@@ -30,7 +30,7 @@ ENDPOINTS_MAX = 32
 """Most replicas that a client remembers."""
 ACCESS_FILE_BYTES_MAX = 2 << 20
 """Bytes of an access file or a token file."""
-TOKEN_BYTES_MAX = 7_000
+TOKEN_BYTES_MAX = 14_000
 """Bytes of a token. A JWT with many groups is long."""
 RETRY_AFTER_MAX_S = 60.0
 """Longest pause that a replica can ask for."""

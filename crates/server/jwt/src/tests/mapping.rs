@@ -58,11 +58,13 @@ fn the_first_pair_that_matches_gives_the_group() {
 
 #[test]
 fn two_subjects_never_become_one_principal() {
-    for subject in
-        [json!("an na"), json!("vision/anna"), json!("a".repeat(96)), json!(""), json!(7)]
-    {
-        assert!(default_mapping().principal(&json!({ "sub": subject })).is_err(), "{subject}");
-    }
+    let name = |subject: Value| default_mapping().principal(&json!({ "sub": subject }));
+    assert!(name(json!("")).is_err() && name(json!(7)).is_err());
+    let hashed = name(json!("-a")).expect("OpenID Connect allows it").replace("shared/", "");
+    let subjects = ["-a", "_a", "a", "an na", "vision/anna", "YQ==", &"a".repeat(255), &hashed];
+    let names = subjects.map(|subject| name(json!(subject)).expect(subject));
+    assert!(names.iter().all(|name| raftgrid_proto::groups::check_principal(name).is_ok()));
+    assert_eq!(std::collections::BTreeSet::from(names).len(), subjects.len());
     let by_email = Mapping { name_claim: "email".to_owned(), ..default_mapping() };
     let principal =
         |subject: Value| by_email.principal(&json!({"sub": subject, "email": "anna@example.org"}));
