@@ -27,6 +27,8 @@ pub const REQUEST_MS: u64 = 180_000;
 pub const REQUEST_RETRIES: usize = 2;
 /// How long after the first attempt a request is still retried, in milliseconds.
 pub const REQUEST_RETRY_MS: u64 = 20_000;
+/// The same for the requests of a multipart upload.
+pub const PART_RETRY_MS: u64 = 120_000;
 /// Unused connections are closed after this time, in milliseconds.
 pub const CONNECTION_IDLE_MS: u64 = 30_000;
 /// Threads for blocking work: files and DNS.

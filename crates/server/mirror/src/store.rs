@@ -9,6 +9,7 @@
 
 use std::path::PathBuf;
 use std::sync::{Arc, Once};
+use std::time::Duration;
 
 use futures::StreamExt;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
@@ -25,7 +26,8 @@ use crate::failure::{Failure, cause};
 use crate::io::Io;
 use crate::keys::Keys;
 use crate::limits::{
-    CONNECT_MS, CONNECTION_IDLE_MS, NOTE_BYTES_MAX, REQUEST_MS, REQUEST_RETRIES, REQUEST_RETRY_MS,
+    BACKOFF, CONNECT_MS, CONNECTION_IDLE_MS, NOTE_BYTES_MAX, PART_RETRY_MS, REQUEST_MS,
+    REQUEST_RETRIES, REQUEST_RETRY_MS,
 };
 
 /// Connection settings of an S3-compatible store. `AWS_…` variables replace those that are `None`.
@@ -46,7 +48,8 @@ pub(crate) struct Store {
 
 enum Kind {
     Directory(PathBuf),
-    Bucket(Arc<AmazonS3>),
+    /// The client for multipart uploads. It retries longer, because a failure discards all parts.
+    Bucket(AmazonS3),
 }
 
 /// A multipart upload.
@@ -77,8 +80,10 @@ impl Store {
                 Ok(Self { io, objects: Arc::new(objects), kind: Kind::Directory(path.clone()) })
             }
             Address::S3 { bucket, .. } => {
-                let objects = Arc::new(bucket_builder(bucket, reach).build().map_err(failed)?);
-                Ok(Self { io, objects: objects.clone(), kind: Kind::Bucket(objects) })
+                let builder = bucket_builder(bucket, reach);
+                let parts = builder.clone().with_retry(part_retries()).build().map_err(failed)?;
+                let objects = Arc::new(builder.build().map_err(failed)?);
+                Ok(Self { io, objects, kind: Kind::Bucket(parts) })
             }
         }
     }
@@ -238,6 +243,16 @@ fn clear_directory(root: &std::path::Path, blobs: &Path) -> u64 {
     leftovers.filter(|entry| std::fs::remove_file(entry.path()).is_ok()).count() as u64
 }
 
+fn part_retries() -> RetryConfig {
+    let backoff = BackoffConfig {
+        init_backoff: Duration::from_millis(BACKOFF.first_ms),
+        ..BackoffConfig::default()
+    };
+    // The time ends the retries.
+    let max_retries = (PART_RETRY_MS / BACKOFF.first_ms) as usize;
+    RetryConfig { backoff, max_retries, retry_timeout: Duration::from_millis(PART_RETRY_MS) }
+}
+
 fn bucket_builder(bucket: &str, reach: &S3Settings) -> AmazonS3Builder {
     static PROVIDER: Once = Once::new();
     PROVIDER.call_once(|| {
@@ -248,13 +263,15 @@ fn bucket_builder(bucket: &str, reach: &S3Settings) -> AmazonS3Builder {
     let client = |key| AmazonS3ConfigKey::Client(key);
     let mut builder = AmazonS3Builder::from_env()
         .with_bucket_name(bucket)
+        // Some stores lack DeleteObjects, and the mirror deletes one object at a time.
+        .with_disable_bulk_delete(true)
         .with_config(client(ClientConfigKey::Timeout), ms(REQUEST_MS))
         .with_config(client(ClientConfigKey::ConnectTimeout), ms(CONNECT_MS))
         .with_config(client(ClientConfigKey::PoolIdleTimeout), ms(CONNECTION_IDLE_MS))
         .with_retry(RetryConfig {
             backoff: BackoffConfig::default(),
             max_retries: REQUEST_RETRIES,
-            retry_timeout: std::time::Duration::from_millis(REQUEST_RETRY_MS),
+            retry_timeout: Duration::from_millis(REQUEST_RETRY_MS),
         });
     if let Some(endpoint) = &reach.endpoint {
         // `S3Endpoint` takes precedence over `Endpoint`.

@@ -1,8 +1,8 @@
 //! A mirror in a bucket of an S3-compatible server that checks signatures. A different client reads
 //! the objects.
 
-use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -111,15 +111,19 @@ impl Server {
 }
 
 fn start_mirror(world: &Arc<World>, server: &Server, secret: &str) -> (Mirror, Registry) {
+    start_mirror_at(world, server.port, &server.key, secret)
+}
+
+fn start_mirror_at(world: &Arc<World>, port: u16, key: &str, secret: &str) -> (Mirror, Registry) {
     let credential = object_store::aws::AwsCredential {
-        key_id: server.key.clone(),
+        key_id: key.to_owned(),
         secret_key: secret.to_owned(),
         token: None,
     };
     let config = Config {
         address: "s3://models/raft/grid".parse().expect("an address"),
         reach: S3Settings {
-            endpoint: Some(format!("http://127.0.0.1:{}", server.port)),
+            endpoint: Some(format!("http://127.0.0.1:{port}")),
             region: None,
             plain: true,
             credential: Some(credential.into()),
@@ -187,4 +191,52 @@ fn a_bucket_checks_credentials_hides_unfinished_uploads_and_gets_everything_once
     wait_for("its questions", || (turns("found") == 1.0).then_some(()));
     assert_eq!((turns("failed"), turns("sent")), (1.0, 0.0));
     assert_eq!(server.objects(), (found, 0));
+}
+
+/// Reads a request, and returns its first line.
+fn read_request(stream: &TcpStream) -> String {
+    let mut reader = BufReader::new(stream);
+    let lines = reader.by_ref().lines().map_while(Result::ok);
+    let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+    let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    let _ = std::io::copy(&mut reader.take(length.unwrap_or(0)), &mut std::io::sink());
+    head.into_iter().next().unwrap_or_default()
+}
+
+/// Answers like an empty store without DeleteObjects, which refuses the second part three times.
+fn answer(request: &str, earlier: &[String]) -> (u16, &'static str) {
+    let repeats = earlier.iter().filter(|line| *line == request).count();
+    match request.split(' ').next().unwrap_or_default() {
+        "HEAD" => (404, ""),
+        "GET" => (200, "<ListBucketResult></ListBucketResult>"),
+        "PUT" if request.contains("partNumber=2") && repeats < 3 => (503, "SlowDown"),
+        "POST" if request.contains("?delete") => (501, ""),
+        "POST" => (200, "<Result><UploadId>1</UploadId><ETag>1</ETag></Result>"),
+        _ => (200, ""),
+    }
+}
+
+#[test]
+fn an_upload_outlasts_a_short_outage_and_needs_no_bulk_delete() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let port = listener.local_addr().expect("it listens").port();
+    let requests = Arc::new(parking_lot::Mutex::new(Vec::new()));
+    let seen = requests.clone();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let request = read_request(&stream);
+            let (status, body) = answer(&request, &seen.lock());
+            seen.lock().push(request);
+            let head = format!("ETag: 1\r\nConnection: close\r\nContent-Length: {}", body.len());
+            let _ = write!(stream, "HTTP/1.1 {status} X\r\n{head}\r\n\r\n{body}");
+        }
+    });
+    let world = World::leading();
+    world.add(1, "large", "model", PART_BYTES as usize + 1, Mood::Good);
+    let (_mirror, registry) = start_mirror_at(&world, port, "key", "secret");
+    let sent = "raftgrid_mirror_artifacts_total{outcome=\"sent\"}";
+    wait_for("the upload", || (value(&registry, sent) == 1.0).then_some(()));
+    let requests = requests.lock();
+    let count = |part: &str| requests.iter().filter(|line| line.contains(part)).count();
+    assert_eq!(["partNumber=1", "?delete", "DELETE "].map(count), [1, 0, 1], "{requests:#?}");
 }

@@ -366,6 +366,8 @@ fn artifacts(name: &str, metrics: &Metrics) -> Option<Finding> {
             "start all replicas; if the problem remains, an artifact may be lost: read the \
              replica's log",
         )
+    } else if metrics.value("raftgrid_mirror_failing_state") == Some(1.0) {
+        problem(format!("{name} fails to copy artifacts to the mirror"), "read the replica's log")
     } else {
         ok(format!("{name} knows of no corrupt file"))
     })

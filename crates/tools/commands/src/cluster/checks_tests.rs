@@ -114,6 +114,7 @@ fn each_fault_is_found_by_its_check_only() {
     finds("artifacts", "corrupt files (artifacts: 2)", |it| {
         set_metric(it, "corrupt_artifacts_count", 2.0)
     });
+    finds("artifacts", "to the mirror", |it| set_metric(it, "mirror_failing_state", 1.0));
     finds("certificates", "in 2.0 days", |it| {
         set_metric(it, "peer_certificate_left_seconds", 172_800.0)
     });
