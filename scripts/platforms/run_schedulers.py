@@ -55,6 +55,7 @@ def check_values() -> None:
         "replicas:" not in text and "9Gi" in text,
         "the chart leaves the number of workers to an autoscaler",
     )
+    check("{name: data, mountPath: /var/tmp," in text, "checkpoint folders are on the data volume")
 
 
 def workers() -> dict[str, Any]:

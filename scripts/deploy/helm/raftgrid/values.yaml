@@ -36,7 +36,8 @@ workers:
   # A worker offers its limits. Add nvidia.com/gpu for GPUs.
   resources:
     limits: {cpu: 2, memory: 4Gi}
-  # Each pod's own volume for code, inputs and caches: `emptyDir`, the default, or `ephemeral`.
+  # Each pod's own volume for code, inputs, caches and checkpoint folders: `emptyDir`, the default,
+  # or `ephemeral`.
   dataVolume: {}
   # Further volumes, for example with data sets.
   volumes: []

@@ -50,6 +50,10 @@ spec:
             timeoutSeconds: 5
           volumeMounts:
             - {name: data, mountPath: /var/lib/raftgrid}
+            {{- if not (contains `"mountPath":"/var/tmp"` (toJson .Values.workers.volumeMounts)) }}
+            # Tasks with checkpoints run here. The path must be the same on all workers.
+            - {name: data, mountPath: /var/tmp, subPath: checkpoints}
+            {{- end }}
             - {name: join, mountPath: /etc/raftgrid, readOnly: true}
             # Data loaders and NCCL need more than the default of 64 MiB.
             - {name: shm, mountPath: /dev/shm}
