@@ -218,7 +218,7 @@ def test_should_stop_lets_a_script_save_at_a_notice(cluster, worker, tmp_path):
         "python",
         script,
     )
-    assert spot.wait() == 0
+    assert spot.wait() == 75
     assert grid.json("artifact", "describe", "a/outputs/saved")["bytes"] == 3
     assert grid.json("task", "describe", "a")["status"] == "pending"
 

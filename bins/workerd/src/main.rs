@@ -6,6 +6,7 @@ mod lighthouse;
 mod run_task;
 mod settings;
 
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +19,7 @@ use raftgrid_crashpoint::{Owner, arm_from_environment};
 use raftgrid_gossip::{Gossip, Role};
 use raftgrid_http::{Site, Systemd};
 use raftgrid_worker::settings::WorkerSettings;
-use raftgrid_worker::{Notices, WorkerConfig, WorkerEnd, look_at_gpus, look_at_python};
+use raftgrid_worker::{WorkerConfig, WorkerEnd, look_at_gpus, look_at_python, watch_notices};
 use raftgrid_worker_rpc::{Access, AccessOptions, DrainTriggers, Hints, check_worker, run_worker};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use slog::{Logger, info};
@@ -29,6 +30,8 @@ use settings::{Settings, access_options, gossip_config, worker_config};
 const NAME: &str = WorkerSettings::NAME;
 /// How often the main thread checks for signals while gossip looks for a replica.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The exit status after a notice. SkyPilot takes 0 for a job that needs no other machine.
+const NOTICE_STATUS: u8 = 75;
 
 fn main() -> ExitCode {
     let arguments = arguments();
@@ -55,7 +58,7 @@ fn main() -> ExitCode {
     if only_check {
         return checked(NAME, check(&settings, config));
     }
-    run(&settings, config).map_or_else(|error| failed(NAME, error), |()| ExitCode::SUCCESS)
+    run(&settings, config).unwrap_or_else(|error| failed(NAME, error))
 }
 
 /// `--check-config`: the checks of a start that only read. They also work beside a running worker.
@@ -85,7 +88,7 @@ fn hints(gossip: &Gossip) -> Hints {
     })
 }
 
-fn run(settings: &Settings, mut config: WorkerConfig) -> Result<()> {
+fn run(settings: &Settings, mut config: WorkerConfig) -> Result<ExitCode> {
     let logger = settings.log.open()?;
     let options = access_options(settings);
     // This can wait for standard input, so it comes while a signal still ends the process.
@@ -111,12 +114,8 @@ fn run(settings: &Settings, mut config: WorkerConfig) -> Result<()> {
         .map(|address| http::open(&address.to_string(), required, &site, &logger));
     let _server = server.transpose()?;
     look_at_gpus(&mut config, &logger)?;
-    let notices = Notices::watch(
-        settings.notice_file.clone(),
-        &config.cloud_provider,
-        &settings.metadata_url,
-        &logger,
-    )?;
+    watch_notices(&mut config, &logger)?;
+    let notices = config.notices.clone();
     let gossip = gossip_config(settings, &access)
         .map(|it| Gossip::start(&it, Role::Worker, &site.registry, &logger));
     let gossip = gossip.transpose()?;
@@ -127,7 +126,7 @@ fn run(settings: &Settings, mut config: WorkerConfig) -> Result<()> {
             let mut endpoints = hints();
             while endpoints.is_empty() {
                 if asked.load(Ordering::SeqCst) {
-                    return Ok(());
+                    return Ok(ExitCode::SUCCESS);
                 }
                 systemd.report(site.healthy());
                 std::thread::sleep(POLL_INTERVAL);
@@ -142,10 +141,13 @@ fn run(settings: &Settings, mut config: WorkerConfig) -> Result<()> {
     }
     let handle = run_worker(config, access, &logger)?;
     site.on_started(handle.monitor());
-    let triggers =
-        DrainTriggers { asked: &asked, wait: settings.drain_wait.into(), notices: &notices };
+    let notice_file = settings.notice_file.as_deref();
+    let triggers = DrainTriggers { asked: &asked, wait: settings.drain_wait.into(), notice_file };
     match handle.supervise(&triggers, &logger, || systemd.report(site.healthy())) {
-        WorkerEnd::Drained => Ok(()),
+        WorkerEnd::Drained if notices.is_due() || notice_file.is_some_and(Path::exists) => {
+            Ok(NOTICE_STATUS.into())
+        }
+        WorkerEnd::Drained => Ok(ExitCode::SUCCESS),
         WorkerEnd::Failed(reason) => Err(anyhow::anyhow!(reason)),
     }
 }

@@ -4,6 +4,9 @@ num_nodes: 1
 
 resources:
   cpus: 4+
+  job_recovery:
+    # workerd ends with this status after a notice, and the job then needs another machine.
+    recover_on_exit_codes: [75]
 
 file_mounts:
   ~/raftgrid/join.json: ./join.json

@@ -18,18 +18,20 @@ export RAFTGRID_HTTP_ADDR=off
 # podman may move a container out of the batch job and its limits.
 if command -v apptainer >/dev/null; then export RAFTGRID_ENGINE=${RAFTGRID_ENGINE:-apptainer}; fi
 
-# sbatch passes on the variables of the login shell, and tasks would inherit them.
-for name in $(compgen -e); do
-  case $name in *TOKEN* | *SECRET* | *PASSWORD* | *_KEY | SSH_* | KRB5*) unset "$name" ;; esac
-done
-
 dir=$(mktemp -d -t raftgrid-worker.XXXXXX) || exit
 trap 'chmod -R u+w "$dir"; rm -rf "$dir"' EXIT
-# USR1 comes before the time limit. At a preemption, the worker gets its own SIGTERM. A second one
-# would end it at once, so this script passes on no signal.
-trap 'touch "$dir/notice"' USR1 TERM
+# USR1 comes before the time limit, and on some clusters before a preemption. With TERM, the worker
+# gets its own. A second one would end it at once, so this script passes on no signal.
+is_warned=false
+is_ended=false
+trap 'is_warned=true; touch "$dir/notice"' USR1
+trap 'is_ended=true; touch "$dir/notice"' TERM
 
 workerd --join "$join" --dir "$dir/worker" --notice-file "$dir/notice" "$@" &
 worker=$!
 while kill -0 "$worker" 2>/dev/null; do wait "$worker"; done
 wait "$worker"
+status=$?
+# Slurm doesn't queue a preempted job again if it ends by itself during its grace time.
+while $is_warned && ! $is_ended; do sleep 1; done
+exit "$status"

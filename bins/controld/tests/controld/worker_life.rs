@@ -193,7 +193,7 @@ fn a_termination_notice_drains_the_worker_and_its_task_moves() {
     node_with(&cluster, "w2", "healthy");
     write(&notice, "");
     let status = wait_for("the end of the first worker", || first.exit_status());
-    assert!(status.success(), "{status}");
+    assert_eq!(status.code(), Some(75), "a scheduler must not take it for a finished job");
     let moved = wait_for("the task on the other", || {
         Some(json(&cluster, &["task", "describe", "moves"]))
             .filter(|task| task["node"] == "w2" && task["status"] == "running")
@@ -201,6 +201,21 @@ fn a_termination_notice_drains_the_worker_and_its_task_moves() {
     assert!(node(&cluster, "w1").is_none(), "it has deregistered: {moved}");
     write(&go, "");
     task_with(&cluster, "moves", "completed");
+}
+
+#[test]
+fn the_worker_inside_a_replica_returns_its_task_during_a_notice() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let notice = folder.path().join("notice");
+    let file = crate::workers::worker_file(&format!("notice_file = {notice:?}"));
+    let cluster = Cluster::start(1, &["--worker-config", file.to_str().expect("UTF-8")]);
+    submit(&cluster, "waits", "sleep 600");
+    task_with(&cluster, "waits", "running");
+    write(&notice, "");
+    task_with(&cluster, "waits", "pending");
+    node_with(&cluster, "controld-1", "unhealthy");
+    std::fs::remove_file(&notice).expect("it exists");
+    task_with(&cluster, "waits", "running");
 }
 
 #[test]

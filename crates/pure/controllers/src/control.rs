@@ -339,7 +339,8 @@ impl Controllers {
         actions: &mut Vec<Action>,
         loaded: bool,
     ) -> Option<Millis> {
-        self.liveness.answer_heartbeats(context, &mut self.leases, outbox, actions);
+        let is_awaited = |node: &_| self.scheduler.has_gang_for(node);
+        self.liveness.answer_heartbeats(context, &mut self.leases, &is_awaited, outbox, actions);
         self.scheduler.on_liveness_changed(std::mem::take(&mut self.liveness.changed_nodes));
         let liveness = &self.liveness;
         self.leases.step(

@@ -87,8 +87,8 @@ pub(crate) struct Liveness {
     /// The last node of the last full load report. The next one begins after it, so that all nodes
     /// get their turn.
     last_reported: String,
-    /// Nodes that became reachable again, or whose load changed, since the scheduler last took this
-    /// set.
+    /// Nodes that became reachable again, or whose load or problem changed, since the scheduler
+    /// last took this set.
     pub(crate) changed_nodes: BTreeSet<String>,
 }
 
@@ -115,6 +115,12 @@ impl Liveness {
     /// Returns whether this leader recently received a heartbeat from the node.
     pub(crate) fn is_reachable(&self, context: &StepContext<'_>, node_id: &str) -> bool {
         self.contacts.get(node_id).is_some_and(|contact| contact.is_reachable(context))
+    }
+
+    /// Returns whether the node may get tasks. Its row shows a reported problem only later.
+    pub(crate) fn takes_tasks(&self, context: &StepContext<'_>, node_id: &str) -> bool {
+        let contact = self.contacts.get(node_id);
+        contact.is_some_and(|contact| contact.is_reachable(context) && contact.problem.is_empty())
     }
 
     /// Returns when the node's shards may go to other trainers if no further heartbeat arrives: one
@@ -165,7 +171,7 @@ impl Liveness {
         let Some(contact) = self.contacts.get_mut(&heartbeat.node_id) else { return };
         let load_changed = load_changed(contact.cpu_usage, sanitize_load(heartbeat.cpu_usage))
             || load_changed(contact.memory_usage, sanitize_load(heartbeat.memory_usage));
-        if load_changed || !contact.is_reachable(context) {
+        if load_changed || contact.problem != heartbeat.problem || !contact.is_reachable(context) {
             self.changed_nodes.insert(heartbeat.node_id.clone());
         }
         contact.heard = true;
@@ -190,6 +196,7 @@ impl Liveness {
         &mut self,
         context: &StepContext<'_>,
         leases: &mut Leases,
+        is_awaited: &dyn Fn(&Node) -> bool,
         outbox: &mut Outbox,
         actions: &mut Vec<Action>,
     ) {
@@ -199,7 +206,7 @@ impl Liveness {
             let confirmed = ticket <= self.confirmed;
             let answer = match self.registration(context.view, &pending.heartbeat) {
                 Registration::Known if confirmed => {
-                    Some(self.answer(context, leases, outbox, &pending))
+                    Some(self.answer(context, leases, is_awaited, outbox, &pending))
                 }
                 Registration::Stale if confirmed => Some(revoke_all(context, &pending.heartbeat)),
                 Registration::Overtaken if confirmed => Some(refuse(Refusal::Overtaken)),
@@ -281,6 +288,7 @@ impl Liveness {
         &mut self,
         context: &StepContext<'_>,
         leases: &mut Leases,
+        is_awaited: &dyn Fn(&Node) -> bool,
         outbox: &mut Outbox,
         pending: &Pending,
     ) -> HeartbeatAnswer {
@@ -302,6 +310,8 @@ impl Liveness {
             contact.interval = interval;
         }
         let mut answer = base_answer(context, node_id, interval);
+        let row = context.view.nodes.get(node_id);
+        answer.is_awaited = idle && row.is_some_and(|row| is_awaited(row.get_node()));
         leases.renew(context, outbox, &pending.heartbeat, pending.arrived, &mut answer);
         answer
     }

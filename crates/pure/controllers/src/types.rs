@@ -54,6 +54,8 @@ pub struct HeartbeatAnswer {
     pub stopping: Vec<(String, u64)>,
     /// Leases that this leader cannot renew now. The worker keeps the attempts and asks again.
     pub not_renewed: Vec<(String, u64)>,
+    /// A waiting gang could use this idle node, so the worker should stay.
+    pub is_awaited: bool,
     /// Why the process can't register. The other fields then have no meaning.
     pub refusal: Option<Refusal>,
 }

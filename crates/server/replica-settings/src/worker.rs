@@ -25,8 +25,6 @@ const KEYS_OF_WORKERD: &[&str] = &[
     "gossip_addr",
     "gossip_key_file",
     "drain_wait",
-    "notice_file",
-    "metadata_url",
     "exit_when_idle",
     "http_addr",
     "log",

@@ -2,6 +2,7 @@
 //! `controld --with-worker`.
 
 use std::net::IpAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -11,8 +12,7 @@ use raftgrid_client::WORKER_IDENTITY_FILE;
 use raftgrid_rpc::route::{default_ip, local_ip_for_any};
 use raftgrid_worker::files::model_cache::Models;
 use raftgrid_worker::{
-    ControlPlane, HostError, Monitor, Notices, TaskTable, Worker, WorkerConfig, WorkerDir,
-    WorkerEnd,
+    ControlPlane, HostError, Monitor, TaskTable, Worker, WorkerConfig, WorkerDir, WorkerEnd,
 };
 use slog::{Logger, info, o};
 
@@ -32,8 +32,8 @@ pub struct DrainTriggers<'a> {
     /// When it is set, running tasks may continue for `wait`.
     pub asked: &'a AtomicBool,
     pub wait: Duration,
-    /// After a notice, the machine is about to disappear. So the worker doesn't wait for tasks.
-    pub notices: &'a Notices,
+    /// Once it exists, the machine is about to disappear. So the worker doesn't wait for tasks.
+    pub notice_file: Option<&'a Path>,
 }
 
 /// A running worker. Dropping it drains the worker and waits for its end.
@@ -73,7 +73,7 @@ impl Handle {
         let mut draining = false;
         while !self.is_finished() {
             tick();
-            if !draining && triggers.notices.is_given() {
+            if !draining && triggers.notice_file.is_some_and(Path::exists) {
                 draining = true;
                 info!(logger, "draining"; "by_notice" => true);
                 self.drain();

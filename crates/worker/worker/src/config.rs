@@ -62,6 +62,12 @@ pub struct WorkerConfig {
     /// Set by a signal that drains the worker at once. Slurm sends it to the tasks, too, so they
     /// may end before the drain begins.
     pub is_signalled: Arc<AtomicBool>,
+    /// The machine will end once this file exists.
+    pub notice_file: Option<PathBuf>,
+    /// The metadata service of `cloud_provider`. It isn't asked if this is empty or `off`.
+    pub metadata_url: String,
+    /// [`watch_notices`](crate::watch_notices) sets them.
+    pub notices: crate::Notices,
     /// Runs the tasks that have an image.
     pub engine: Option<Engine>,
     /// Folders that tasks with an image see, too.
@@ -116,6 +122,9 @@ impl WorkerConfig {
             address: String::new(),
             idle_exit_ms: None,
             is_signalled: Arc::default(),
+            notice_file: None,
+            metadata_url: String::new(),
+            notices: crate::Notices::default(),
             engine: None,
             mounts: Vec::new(),
             package_folder: None,

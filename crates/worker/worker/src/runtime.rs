@@ -219,7 +219,8 @@ impl MainLoop {
             "dir" => %self.config.dir.display()
         );
         let mut executor = Executor::new(settings);
-        let mut input = Input::Tick;
+        let mut has_notice = self.config.notices.is_due();
+        let mut input = Input::Notice { is_due: has_notice };
         let mut postponed = None;
         let mut is_drained = false;
         loop {
@@ -248,6 +249,10 @@ impl MainLoop {
             if !is_drained && self.config.is_signalled.load(Ordering::SeqCst) {
                 is_drained = true;
                 postponed = Some(std::mem::replace(&mut input, Input::Drain));
+            } else if has_notice != self.config.notices.is_due() {
+                has_notice = !has_notice;
+                let notice = Input::Notice { is_due: has_notice };
+                postponed = Some(std::mem::replace(&mut input, notice));
             }
         }
     }

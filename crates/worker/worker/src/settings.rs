@@ -120,7 +120,7 @@ pub struct WorkerSettings {
     )]
     pub labels: Vec<Label>,
     /// Cloud provider of the worker, for constraints of tasks. With `aws`, `gcp` or `azure`,
-    /// `workerd` reads its [notices](workerd.md#time-to-save).
+    /// it reads the [notices](workerd.md#notices) of that cloud.
     #[structopt(long, value_name = "NAME")]
     pub cloud_provider: Option<String>,
     /// Region of the worker, for constraints of tasks.
@@ -136,10 +136,12 @@ pub struct WorkerSettings {
     /// Drain as soon as this file exists, for spot and maintenance notices.
     #[structopt(long, value_name = "FILE")]
     pub notice_file: Option<PathBuf>,
-    /// Metadata service of `--cloud-provider`, which announces the end of this machine.
+    /// Metadata service of `--cloud-provider`, which announces the end of this machine; `off` for
+    /// none.
     #[structopt(long, value_name = "URL", default_value = "http://169.254.169.254")]
     pub metadata_url: String,
-    /// Exit after so long without a task. Default: never.
+    /// Exit after so long without a task, unless a gang waits for more workers like this one.
+    /// Default: never.
     #[structopt(long, value_name = "TIME")]
     pub exit_when_idle: Option<Millis>,
     /// [Timing](controld.md#timing-presets), the same as the replicas': `local`, `lan` or `wan`.
@@ -192,6 +194,8 @@ impl WorkerConfig {
             stop_grace_ms: settings.stop_grace.map_or(stop_grace_ms, |Millis(ms)| ms),
             labels: settings.labels.clone(),
             cloud_provider: settings.cloud_provider.clone().unwrap_or_default(),
+            notice_file: settings.notice_file.clone(),
+            metadata_url: settings.metadata_url.clone(),
             region: settings.region.clone().unwrap_or_default(),
             gpus: settings.gpus_simulated.clone().unwrap_or_default().0,
             ..defaults

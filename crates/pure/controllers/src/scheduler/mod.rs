@@ -33,8 +33,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protobuf::RepeatedField;
 use raftgrid_proto::v1::{
-    Assign, Assignment, Command_oneof_kind, Phase, PreemptTask, TaskRow, TaskStatus,
+    Assign, Assignment, Command_oneof_kind, Node, Phase, PreemptTask, TaskRow, TaskStatus,
 };
+use raftgrid_state_machine::predicates;
 
 use crate::deadlocks::Deadlocks;
 use crate::jobs;
@@ -83,7 +84,7 @@ struct LeaderGate<'a> {
 
 impl Gate for LeaderGate<'_> {
     fn is_reachable(&mut self, node_id: &str) -> bool {
-        self.liveness.is_reachable(self.context, node_id)
+        self.liveness.takes_tasks(self.context, node_id)
     }
 
     fn admits(&mut self, task: u64) -> bool {
@@ -258,7 +259,7 @@ impl Scheduler {
                 Some(row) => {
                     let mut node = row.get_node().clone();
                     (node.cpu_usage, node.memory_usage) = liveness.load(&node_id);
-                    self.planner.put_node(&node, liveness.is_reachable(context, &node_id));
+                    self.planner.put_node(&node, liveness.takes_tasks(context, &node_id));
                 }
                 None => self.planner.remove_node(&node_id),
             }
@@ -379,6 +380,15 @@ impl Scheduler {
         };
         let waiting = self.planner.waiting_for(node.get_node());
         waiting.filter_map(|task| view.tasks.get(&task)).any(|row| !is_new_sibling(row))
+    }
+
+    /// Returns whether a gang waits, and the node could run one of its members.
+    pub(crate) fn has_gang_for(&self, node: &Node) -> bool {
+        let gangs = self.planner.shapes.iter().filter(|shape| shape.gang.is_some());
+        gangs.filter(|shape| !shape.waiting.is_empty()).any(|shape| {
+            predicates::eligible(&shape.task, node).is_ok()
+                && predicates::could_run(&shape.task, node).is_ok()
+        })
     }
 
     pub(crate) fn next_wake(&self, context: &StepContext<'_>) -> Option<Millis> {

@@ -660,6 +660,7 @@ fn to_response(answer: HeartbeatAnswer) -> HeartbeatResponse {
     response.set_incarnation(answer.incarnation);
     response.set_next_heartbeat_ms(answer.next_heartbeat_ms);
     response.set_lease_ttl_ms(answer.lease_ttl_ms);
+    response.set_is_awaited(answer.is_awaited);
     response.set_revoked(leases(answer.revoked));
     response.set_stopping(leases(answer.stopping));
     response.set_not_renewed(leases(answer.not_renewed));

@@ -46,6 +46,9 @@ pub struct Executor {
     drain_until: Option<Millis>,
     /// Since when the worker has held no task.
     idle_since: Option<Millis>,
+    /// A gang waits for more workers like this one, so it isn't idle.
+    is_awaited: bool,
+    has_notice: bool,
     superseded: Option<String>,
     finished: bool,
 }
@@ -63,6 +66,8 @@ impl Executor {
             leave_at: None,
             drain_until: None,
             idle_since: None,
+            is_awaited: false,
+            has_notice: false,
             superseded: None,
             finished: false,
         }
@@ -84,11 +89,13 @@ impl Executor {
         }
         match input {
             Input::Tick => {}
+            Input::Notice { is_due } => self.notice(now, is_due, &mut out),
             Input::HeartbeatAnswered { number, answer } => {
                 self.heartbeat_answered(now, number, &answer, &mut out)
             }
             Input::HeartbeatFailed { number, refused } => {
                 self.heartbeats.failed(now, number);
+                self.is_awaited = false;
                 if let Some(reason) = refused {
                     self.refused(reason, &mut out);
                 }
@@ -118,7 +125,8 @@ impl Executor {
             self.leave_at = None;
             self.drain(now, out);
         }
-        self.idle_since = self.held.is_empty().then(|| self.idle_since.unwrap_or(now));
+        let is_idle = self.held.is_empty() && !self.is_awaited && !self.has_notice;
+        self.idle_since = is_idle.then(|| self.idle_since.unwrap_or(now));
         let idle_exit_at = self
             .idle_since
             .zip(self.settings.idle_exit_ms)
@@ -203,7 +211,7 @@ impl Executor {
                 self.revoke(&old, out);
             }
             let mut held = HeldTask::new(task, now);
-            if self.is_leaving() {
+            if self.is_leaving() || self.has_notice {
                 held.return_unstarted(StopReason::Drained);
             }
             self.held.insert(lease, held);
@@ -235,6 +243,7 @@ impl Executor {
             self.supersede(format!("{reason}; {NAME_IN_USE}"), out);
             return;
         }
+        self.is_awaited = answer.get_is_awaited();
         for lease in answer.get_revoked() {
             self.revoke(&LeaseId::from_message(lease), out);
         }
@@ -381,6 +390,17 @@ impl Executor {
             return;
         }
         self.drain_until = Some(now + self.settings.stop_grace_ms + DRAIN_EXTRA_MS);
+        self.return_all(now, out);
+    }
+
+    fn notice(&mut self, now: Millis, is_due: bool, out: &mut Vec<Output>) {
+        self.has_notice = is_due;
+        if is_due {
+            self.return_all(now, out);
+        }
+    }
+
+    fn return_all(&mut self, now: Millis, out: &mut Vec<Output>) {
         self.announce_leaving(now);
         for (lease, held) in &mut self.held {
             held.stop(lease, now, self.settings.stop_grace_ms, StopReason::Drained, out);

@@ -549,3 +549,36 @@ fn a_drain_waits_for_outputs_beyond_the_grace_period_and_the_time_limit() {
         (Some(TaskStatus::COMPLETED), false)
     );
 }
+
+fn has_finished(out: &[Output]) -> bool {
+    out.iter().any(|output| matches!(output, Output::Finished { .. }))
+}
+
+#[test]
+fn a_worker_is_not_idle_while_a_gang_waits_for_it() {
+    let mut executor = executor();
+    executor.settings.idle_exit_ms = Some(100);
+    let first = heartbeat_number(&executor.step(1_000, Input::Tick));
+    executor.step(1_000, answered(first, HeartbeatResponse { is_awaited: true, ..answer() }));
+    let second = heartbeat_number(&executor.step(9_000, Input::Tick));
+    assert!(!has_finished(&executor.step(9_000, answered(second, answer()))));
+    assert!(has_finished(&executor.step(9_100, Input::Tick)));
+}
+
+#[test]
+fn during_a_notice_a_worker_returns_all_tasks_and_stays() {
+    let (mut executor, _) = running();
+    executor.settings.idle_exit_ms = Some(100);
+    let out = executor.step(1_100, Input::Notice { is_due: true });
+    assert!(out.iter().any(|it| matches!(it, Output::Stop { why: StopReason::Drained, .. })));
+    executor.step(1_200, Input::Exited { lease: lease("a", 5), exit: Exit::default() });
+    let out = executor.step(1_200, Input::Polled { tasks: Some(vec![task("b", 6)]) });
+    assert_eq!(report(&out).map(|report| report.exit_code), Some(75));
+    for lease in [lease("a", 5), lease("b", 6)] {
+        executor.step(1_300, Input::ReportAnswered { lease, answer: Answer::Done });
+    }
+    assert!(!has_finished(&executor.step(99_000, Input::Tick)));
+    executor.step(99_000, Input::Notice { is_due: false });
+    let out = executor.step(99_000, Input::Polled { tasks: Some(vec![task("c", 7)]) });
+    assert!(out.iter().any(|output| matches!(output, Output::ConfirmStart { .. })));
+}

@@ -148,6 +148,8 @@ pub enum Answer {
 pub enum Input {
     /// Only time has passed.
     Tick,
+    /// While a notice is due, the worker returns all tasks. It stays, because the notice may pass.
+    Notice { is_due: bool },
     /// Response to the `Output::Heartbeat` with this number.
     HeartbeatAnswered { number: u64, answer: Box<HeartbeatResponse> },
     /// The heartbeat with this number failed.

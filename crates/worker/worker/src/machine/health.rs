@@ -15,6 +15,7 @@ use slog::{Logger, info, warn};
 
 use super::gpu_device::Gpu;
 use super::gpus;
+use super::notices::Notices;
 use crate::config::WorkerConfig;
 use crate::limits::{CHECK_EVERY_MS, CLOCK_SKEW_MS_MAX, DISK_FREE_BYTES_MIN};
 use crate::process::output::one_line;
@@ -24,6 +25,7 @@ use crate::table::TaskTable;
 /// heartbeats.
 pub(crate) struct Checks {
     state: Mutex<State>,
+    notices: Notices,
 }
 
 #[derive(Default)]
@@ -50,6 +52,7 @@ impl Checks {
         let machine = detect(config, &mut gpus);
         let checks = Arc::new(Self {
             state: Mutex::new(State { machine, gpus: gpus.clone(), ..State::default() }),
+            notices: config.notices.clone(),
         });
         let weak = Arc::downgrade(&checks);
         let config = config.clone();
@@ -97,8 +100,8 @@ impl Checks {
         let clock = (skew_ms > CLOCK_SKEW_MS_MAX)
             .then(|| format!("its clock differs from the leader's by {skew_ms} ms"));
         let leaving = state.leaving.then(|| "it is draining".to_owned());
-        let found: Vec<String> =
-            [leaving, state.machine.clone(), clock].into_iter().flatten().collect();
+        let problems = [leaving, self.notices.problem(), state.machine.clone(), clock];
+        let found: Vec<String> = problems.into_iter().flatten().collect();
         let problem = one_line(&found.join("; "));
         if problem != state.reported {
             match problem.as_str() {

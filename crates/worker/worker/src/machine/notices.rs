@@ -3,69 +3,165 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use serde_json::Value;
 use slog::{Logger, info, warn};
 
-use crate::limits::{NOTICE_POLL_MS, NOTICE_TIMEOUT_MS};
+use crate::config::WorkerConfig;
+use crate::limits::{NOTICE_LEAD_MS, NOTICE_POLL_MS, NOTICE_TIMEOUT_MS};
 
-/// Asks a cloud whether it will take the machine away.
-type Question = fn(&Metadata) -> Result<bool, ureq::Error>;
+/// GCP announces the maintenance of a machine with GPUs so long ahead, but names no time.
+const GPU_MAINTENANCE_WARNING: Duration = Duration::from_secs(3_600);
 
-/// Watches for a notice until it is dropped.
-pub struct Notices {
-    file: Option<PathBuf>,
-    from_cloud: Arc<AtomicBool>,
+/// When a cloud will take the machine away.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum End {
+    Now,
+    At(SystemTime),
+    /// The maintenance of a host of GCP.
+    Maintenance,
+}
+
+type Answer = Result<Option<End>, ureq::Error>;
+type Question = fn(&Metadata) -> Answer;
+
+/// What is known about the end of this machine. The default knows of none.
+#[derive(Clone, Debug, Default)]
+pub struct Notices(Arc<Mutex<Known>>);
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Known {
+    is_due: bool,
+    /// The metadata service refuses this process, so it would miss each notice.
+    is_refused: bool,
 }
 
 impl Notices {
-    /// Asks the metadata service at `url` if the provider is `aws`, `gcp` or `azure`.
-    pub fn watch(
-        file: Option<PathBuf>,
-        provider: &str,
-        url: &str,
-        logger: &Logger,
-    ) -> io::Result<Self> {
-        let notices = Self { file, from_cloud: Arc::default() };
-        let Some(ask) = question(provider) else { return Ok(notices) };
-        let given = Arc::downgrade(&notices.from_cloud);
-        let metadata = Metadata::new(url);
-        let logger = logger.clone();
-        std::thread::Builder::new().name("notices".to_owned()).spawn(move || {
-            let mut has_failed = false;
-            while let Some(given) = given.upgrade() {
-                let answer = ask(&metadata);
-                match &answer {
-                    Ok(true) => return given.store(true, Ordering::SeqCst),
-                    Ok(false) if has_failed => info!(logger, "the metadata service answers again"),
-                    Err(error) if !has_failed => {
-                        warn!(logger, "failed to ask for spot notices"; "error" => %error)
-                    }
-                    Ok(false) | Err(_) => {}
-                }
-                has_failed = answer.is_err();
-                std::thread::sleep(Duration::from_millis(NOTICE_POLL_MS));
-            }
-        })?;
-        Ok(notices)
+    /// Whether the tasks must leave now. A cloud can withdraw its notice.
+    pub fn is_due(&self) -> bool {
+        self.0.lock().is_due
     }
 
-    /// Whether a notice has arrived.
-    pub fn is_given(&self) -> bool {
-        self.from_cloud.load(Ordering::SeqCst)
-            || self.file.as_ref().is_some_and(|file| file.exists())
+    /// Returns why the node must get no tasks.
+    pub(crate) fn problem(&self) -> Option<String> {
+        let known = *self.0.lock();
+        let refusal = "the metadata service refuses it, so it would miss spot notices; on AWS, \
+                       set the hop limit of the instance to 2, or use --metadata-url off";
+        let end = known.is_due.then_some("a notice says that its machine will end");
+        end.or(known.is_refused.then_some(refusal)).map(str::to_owned)
+    }
+}
+
+/// Sets `config.notices`, and keeps them current while a clone exists. It waits for the first
+/// answer, so that a worker takes no task during a notice.
+pub fn watch_notices(config: &mut WorkerConfig, logger: &Logger) -> io::Result<()> {
+    let provider = &config.cloud_provider;
+    let ask = question(provider).filter(|_| !["", "off"].contains(&config.metadata_url.as_str()));
+    if ask.is_none() && !provider.is_empty() {
+        info!(logger, "reading no notices of this cloud"; "cloud_provider" => provider);
+    }
+    if ask.is_none() && config.notice_file.is_none() {
+        return Ok(());
+    }
+    let mut watcher = Watcher {
+        file: config.notice_file.clone(),
+        ask,
+        metadata: Metadata::new(&config.metadata_url),
+        forecast: Forecast::new(config),
+        has_failed: false,
+        logger: logger.clone(),
+    };
+    config.notices = Notices(Arc::new(Mutex::new(watcher.look())));
+    let known = Arc::downgrade(&config.notices.0);
+    std::thread::Builder::new().name("notices".to_owned()).spawn(move || {
+        loop {
+            std::thread::sleep(Duration::from_millis(NOTICE_POLL_MS));
+            let found = watcher.look();
+            let Some(known) = known.upgrade() else { return };
+            *known.lock() = found;
+        }
+    })?;
+    Ok(())
+}
+
+struct Watcher {
+    file: Option<PathBuf>,
+    ask: Option<Question>,
+    metadata: Metadata,
+    forecast: Forecast,
+    has_failed: bool,
+    logger: Logger,
+}
+
+impl Watcher {
+    fn look(&mut self) -> Known {
+        let answer = self.ask.map_or(Ok(None), |ask| ask(&self.metadata));
+        match &answer {
+            Ok(_) if self.has_failed => info!(self.logger, "the metadata service answers again"),
+            Err(error) if !self.has_failed => {
+                warn!(self.logger, "failed to ask for spot notices"; "error" => %error)
+            }
+            Ok(_) | Err(_) => {}
+        }
+        self.has_failed = answer.is_err();
+        let mut known = self.forecast.update(&answer, SystemTime::now());
+        known.is_due |= self.file.as_ref().is_some_and(|file| file.exists());
+        known
+    }
+}
+
+/// Decides from the answers of a cloud when the tasks must leave.
+struct Forecast {
+    /// Time that the tasks need to leave.
+    lead: Duration,
+    has_gpus: bool,
+    has_answered: bool,
+    /// When the cloud last had no notice.
+    calm_at: Option<SystemTime>,
+    ends_at: Option<SystemTime>,
+}
+
+impl Forecast {
+    fn new(config: &WorkerConfig) -> Self {
+        let lead = Duration::from_millis(config.stop_grace_ms + NOTICE_LEAD_MS);
+        let has_gpus = !config.gpus.is_empty();
+        Self { lead, has_gpus, has_answered: false, calm_at: None, ends_at: None }
+    }
+
+    /// After a failure, the last answer still counts.
+    fn update(&mut self, answer: &Answer, now: SystemTime) -> Known {
+        if let Ok(end) = answer {
+            self.has_answered = true;
+            self.calm_at = if end.is_none() { Some(now) } else { self.calm_at };
+            self.ends_at = end.map(|end| self.time_of(end).unwrap_or(SystemTime::UNIX_EPOCH));
+        }
+        let is_denied = matches!(answer, Err(ureq::Error::StatusCode(401 | 403)));
+        Known {
+            is_due: self.ends_at.is_some_and(|end| end <= now + self.lead),
+            is_refused: is_denied && !self.has_answered,
+        }
+    }
+
+    /// Returns `None` if the end may come at any moment.
+    fn time_of(&self, end: End) -> Option<SystemTime> {
+        match end {
+            End::At(time) => Some(time),
+            End::Maintenance if self.has_gpus => Some(self.calm_at? + GPU_MAINTENANCE_WARNING),
+            End::Maintenance | End::Now => None,
+        }
     }
 }
 
 fn question(provider: &str) -> Option<Question> {
-    match provider.to_ascii_lowercase().as_str() {
-        "aws" => Some(aws),
-        "gcp" => Some(gcp),
-        "azure" => Some(azure),
+    let name = provider.to_ascii_lowercase();
+    name.split(|sign: char| !sign.is_ascii_alphanumeric()).find_map(|word| match word {
+        "aws" | "amazon" | "ec2" => Some(aws as Question),
+        "gcp" | "google" | "googlecloud" | "gce" | "gcloud" => Some(gcp),
+        "azure" | "microsoft" => Some(azure),
         _ => None,
-    }
+    })
 }
 
 struct Metadata {
@@ -92,7 +188,7 @@ impl Metadata {
 }
 
 /// Version 2 of the service needs a token. The path of the notice exists only after one.
-fn aws(metadata: &Metadata) -> Result<bool, ureq::Error> {
+fn aws(metadata: &Metadata) -> Answer {
     let request = metadata.agent.put(format!("{}/latest/api/token", metadata.url));
     let answer = request.header("X-aws-ec2-metadata-token-ttl-seconds", "60").send_empty();
     // By default, a container gets no token. Version 1 may still answer.
@@ -100,21 +196,24 @@ fn aws(metadata: &Metadata) -> Result<bool, ureq::Error> {
     let header =
         token.as_ref().map_or(("Accept", "*/*"), |token| ("X-aws-ec2-metadata-token", token));
     match metadata.get("/latest/meta-data/spot/instance-action", header) {
-        Err(ureq::Error::StatusCode(404)) => Ok(false),
-        answer => answer.map(|_| true),
+        Err(ureq::Error::StatusCode(404)) => Ok(None),
+        answer => answer.map(|_| Some(End::Now)),
     }
 }
 
 /// A machine with GPUs also ends for the maintenance of its host.
-fn gcp(metadata: &Metadata) -> Result<bool, ureq::Error> {
+fn gcp(metadata: &Metadata) -> Answer {
     let get = |key: &str| {
         metadata.get(&format!("/computeMetadata/v1/instance/{key}"), ("Metadata-Flavor", "Google"))
     };
-    Ok(get("preempted")?.trim() == "TRUE" || get("maintenance-event")?.starts_with("TERMINATE"))
+    if get("preempted")?.trim() == "TRUE" {
+        return Ok(Some(End::Now));
+    }
+    Ok(get("maintenance-event")?.starts_with("TERMINATE").then_some(End::Maintenance))
 }
 
 /// The events are those of all machines of a scale set.
-fn azure(metadata: &Metadata) -> Result<bool, ureq::Error> {
+fn azure(metadata: &Metadata) -> Answer {
     let get = |path: &str| metadata.get(path, ("Metadata", "true"));
     let events: Value =
         serde_json::from_str(&get("/metadata/scheduledevents?api-version=2020-07-01")?)
@@ -122,18 +221,21 @@ fn azure(metadata: &Metadata) -> Result<bool, ureq::Error> {
     let is_end = |event: &&Value| {
         ["Preempt", "Terminate", "Reboot", "Redeploy"].iter().any(|it| event["EventType"] == *it)
     };
-    let ends = events["Events"].as_array().into_iter().flatten().filter(is_end);
-    let machines: Vec<&Value> =
-        ends.filter_map(|event| event["Resources"].as_array()).flatten().collect();
-    if machines.is_empty() {
-        return Ok(false);
+    let ends: Vec<&Value> =
+        events["Events"].as_array().into_iter().flatten().filter(is_end).collect();
+    if ends.is_empty() {
+        return Ok(None);
     }
     let own = get("/metadata/instance/compute/name?api-version=2021-02-01&format=text")?;
-    // Some kinds of machines have an underscore before their name.
-    Ok(machines
-        .iter()
-        .filter_map(|name| name.as_str())
-        .any(|name| name.trim_start_matches('_') == own.trim()))
+    let is_ours = |event: &&Value| {
+        let names = event["Resources"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        // Some kinds of machines have an underscore before their name.
+        names.into_iter().any(|name| name.trim_start_matches('_') == own.trim())
+    };
+    // An event that has started has no time, which sorts first.
+    let time = |event: &Value| httpdate::parse_http_date(event["NotBefore"].as_str()?).ok();
+    let first = ends.into_iter().filter(is_ours).map(time).min();
+    Ok(first.map(|time| time.map_or(End::Now, End::At)))
 }
 
 #[cfg(test)]
@@ -145,10 +247,7 @@ mod tests {
 
     /// Asks a stand-in. It answers a request that has the start and the header of an entry, and no
     /// other.
-    fn ask(
-        provider: &str,
-        answers: Vec<(&'static str, &'static str, &'static str)>,
-    ) -> Option<bool> {
+    fn end(provider: &str, answers: Vec<(&'static str, &'static str, &'static str)>) -> Answer {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let url = format!("http://{}", listener.local_addr().expect("it listens"));
         std::thread::spawn(move || {
@@ -169,7 +268,14 @@ mod tests {
                 .expect("the client waits");
             }
         });
-        question(provider).expect("a known cloud")(&Metadata::new(&url)).ok()
+        question(provider).expect("a known cloud")(&Metadata::new(&url))
+    }
+
+    fn ask(
+        provider: &str,
+        answers: Vec<(&'static str, &'static str, &'static str)>,
+    ) -> Option<bool> {
+        end(provider, answers).ok().map(|end| end.is_some())
     }
 
     #[test]
@@ -220,5 +326,53 @@ mod tests {
             ask(r#"{"Events":[{"EventType":"Freeze","Resources":["pool_1"]}]}"#),
             Some(false)
         );
+    }
+
+    fn forecast(has_gpus: bool) -> Forecast {
+        Forecast { has_gpus, ..Forecast::new(&WorkerConfig::new("a", "a", "a")) }
+    }
+
+    fn minute(number: u64) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_secs(60 * number)
+    }
+
+    #[test]
+    fn an_event_of_azure_is_due_shortly_before_its_time_and_until_it_is_gone() {
+        let name = ("GET /metadata/instance/compute/name", "Metadata: true", "a");
+        let events = r#"{"Events": [
+            {"EventType": "Preempt", "Resources": ["b"], "NotBefore": ""},
+            {"EventType": "Redeploy", "Resources": ["a"],
+             "NotBefore": "Wed, 07 Jan 1970 00:00:00 GMT"}]}"#;
+        let answer = end("Azure", vec![name, ("GET /metadata/sched", "Metadata: true", events)]);
+        let six_days = 6 * 24 * 60;
+        let mut forecast = forecast(false);
+        assert!(!forecast.update(&answer, minute(0)).is_due);
+        assert!(!forecast.update(&answer, minute(six_days - 6)).is_due);
+        assert!(forecast.update(&Err(ureq::Error::StatusCode(500)), minute(six_days - 5)).is_due);
+        assert!(!forecast.update(&Ok(None), minute(six_days)).is_due);
+    }
+
+    #[test]
+    fn a_machine_of_gcp_with_gpus_uses_most_of_the_hour_before_its_maintenance() {
+        let notice = Ok(Some(End::Maintenance));
+        let is_due = |has_gpus, was_calm: bool, at| {
+            let mut forecast = forecast(has_gpus);
+            forecast.update(if was_calm { &Ok(None) } else { &notice }, minute(0));
+            forecast.update(&notice, minute(at)).is_due
+        };
+        assert!(!is_due(true, true, 54) && is_due(true, true, 55));
+        assert!(is_due(false, true, 0), "without GPUs, a minute remains");
+        assert!(is_due(true, false, 0), "the notice is of unknown age");
+        assert!(question("google").is_some() && question("Google Cloud").is_some());
+    }
+
+    #[test]
+    fn a_service_that_only_refuses_is_a_problem_of_the_node() {
+        let refusal = Err(ureq::Error::StatusCode(401));
+        let mut forecast = forecast(false);
+        let notices = Notices(Arc::new(forecast.update(&refusal, minute(0)).into()));
+        assert!(!notices.is_due() && notices.problem().is_some_and(|it| it.contains("hop limit")));
+        forecast.update(&Ok(None), minute(1));
+        assert!(!forecast.update(&refusal, minute(2)).is_refused, "one token was lost");
     }
 }
