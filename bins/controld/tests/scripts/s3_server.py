@@ -36,8 +36,15 @@ def client(service, port, key, secret):
 
 def serve(port):
     from moto import settings
+    from moto.s3.exceptions import NoSuchUpload
+    from moto.s3.models import MultipartDict
     from moto.server import ThreadedMotoServer
 
+    def refuse_upload(_, upload_id):
+        raise NoSuchUpload(upload_id)
+
+    # For a part of an aborted upload, moto would answer 500 instead, which clients retry.
+    MultipartDict.__missing__ = refuse_upload
     logging.getLogger("werkzeug").setLevel(logging.ERROR)
     signals = {signal.SIGUSR1, signal.SIGUSR2, signal.SIGTERM}
     # Block the signals before the server's threads start, so that only this thread gets them.

@@ -183,7 +183,7 @@ fn a_bucket_checks_credentials_hides_unfinished_uploads_and_gets_everything_once
         assert!(name.ends_with(".json") || *name == blob(digest), "{name} has other bytes");
     }
     // The first leader continues. Its upload is gone, and it finds that the other leader has sent
-    // everything. (The test server prints a stack trace here.)
+    // everything.
     world.mood(1, Mood::Good);
     let turns = |outcome: &str| {
         value(&of_the_old, &format!("raftgrid_mirror_artifacts_total{{outcome=\"{outcome}\"}}"))
