@@ -1,105 +1,133 @@
-"""Writes the fixtures of a release: its data and its messages. Later versions must read them.
+"""Writes the fixtures of a release: all kinds of things that it stores. Later versions must read
+them.
 
-Run it once for each release, and never change the files of a published one::
+Run it once for each release, with the programs and the Python package of that release. Never
+change a fixture afterwards::
 
     cd ml-code
-    RAFTGRID_BIN=../target/release PYTHONPATH=src:tests ../.venv/bin/python \\
-        tests/releases/make_fixtures.py 0.1.0
+    RAFTGRID_BIN=../target/release PYTHONPATH=tests ../.venv-integrations/bin/python \\
+        tests/releases/make_fixtures.py NAME src
 """
 
+import hashlib
 import json
 import lzma
 import shutil
+import subprocess
 import sys
 import tarfile
-import tempfile
 from pathlib import Path
 
-from descriptors import compile_protos
-from one_replica import OneReplica
+from dev_cluster import wait_until
+from stored_lab import (
+    INTERFACES,
+    LARGE,
+    ORIGIN,
+    SECRET,
+    alone_at_the_addresses,
+    machines_in,
+    start_all,
+)
 
-TRAIN = """\
-import numpy as np
-import raftgrid
-
-job = raftgrid.init()
-params = {"w": np.arange(4096, dtype=np.float32)}
-job.init_model(params, raftgrid.Adam(lr=0.25))
-for step in job.rounds():
-    step.load(params)
-    # A subtraction gives the same bits on every processor.
-    step.push(
-        {"w": params["w"] - np.float32(step.shard)},
-        weight=1 + step.shard,
-        metrics={"loss": params["w"][9]},
-    )
-"""
-SCHEDULE = """\
-name = "yearly"
-type = "command"
-command.argv = ["true"]
-schedule.cron = "0 0 1 1 *"
-"""
+PROGRAMS = ORIGIN / "programs"
+PYTHON = ORIGIN / "venv/bin/python"
+TRAININGS = [f"{name}-{end}" for name in INTERFACES for end in ("finished", "paused")]
 QUESTIONS = [
     "kv get before-snapshot",
     "kv get after-snapshot",
-    "artifact describe notes@1",
-    "artifact ls notes",
+    "secret ls",
+    "token ls",
     "queue describe research",
     "schedule describe yearly",
-    "token ls",
-    "job describe whole",
-    "job describe half",
-    "job describe elements",
-    "job describe failing",
-    "job audit whole",
-    "job audit half",
+    "artifact describe large",
+    "artifact ls notes",
+    "task describe writer",
+    *(f"job describe {name}" for name in ["pipeline", "saved", "saving", *TRAININGS]),
+    *(f"job audit {name}" for name in TRAININGS),
 ]
-NOT_DATA = ("ballast", "admin.json", "audit", "LOG")
-"""Beginnings of the names of files that a replica never reads."""
+FILES = [
+    "notes@1",
+    "notes@2",
+    "large",
+    "writer/outputs/result.txt",
+    "writer/outputs/folder.tar",
+    "pipeline/join/outputs/whole.txt",
+    *(f"{name}/model@latest" for name in TRAININGS),
+]
+NOT_DATA = {"ballast", "LOG", "cache", ".cache", "__pycache__"}
 
 
-def fill(cluster, work):
+def found(machines):
+    first, *replicas, worker = machines
+    first.start("up", "--preset", "lan", python=PYTHON)
+    for machine in replicas:
+        machine.join(first.json("member", "invite")["line"], python=PYTHON)
+    worker.join(first.json("node", "invite")["line"], python=PYTHON)
+    (ORIGIN / "mirror").mkdir()
+    for machine in machines:
+        machine.run("down")
+    for machine in [first, *replicas]:
+        settings = machine.folder / "controld.toml"
+        settings.write_text(f'mirror.url = "file://{ORIGIN}/mirror"\n{settings.read_text()}')
+    start_all(machines)
+
+
+def store_data(admin):
+    admin.run("kv", "put", "before-snapshot", "1")
+    admin.run("secret", "put", "PASSWORD", stdin=SECRET)
+    admin.run("user", "add", "bob", "--role", "submitter", "--out", "bob.json")
+    admin.run("queue", "put", "research", "--weight", 3, "--max-running", 5)
+    admin.run("job", "submit", PROGRAMS / "yearly.toml")
+    admin.run("schedule", "pause", "yearly")
+    for name, content in [("notes", b"first"), ("notes", b"second"), ("large", LARGE)]:
+        (ORIGIN / "file").write_bytes(content)
+        admin.run("artifact", "push", ORIGIN / "file", name)
+    (ORIGIN / "file").write_bytes(LARGE[:200_000])
+    admin.run("kv", "put", "large", f"@{ORIGIN}/file")
+
+
+def run_tasks(admin):
+    script = "echo in the log; echo 42 > result.txt; mkdir -p folder/a; echo deep > folder/a/b"
+    outputs = ["--outputs", "result.txt", "--outputs", "folder"]
+    admin.run("--access=bob.json", "task", "run", "--id=writer", *outputs, "--", "sh", "-c", script)
+    admin.run("job", "submit", PROGRAMS / "pipeline.toml", "--wait")
+    for name, words, phase in [("saved", [], "completed"), ("saving", ["--stumble"], "paused")]:
+        arguments = f"--set=python.args={json.dumps(words)}"
+        admin.run("job", "submit", PROGRAMS / "saver.toml", "--name", name, arguments)
+        admin.wait_for_phase(name, phase)
+
+
+def train(admin, name):
+    interface, end = name.split("-")
+    flags = ["--name", name, "--shards=2", "--seed=7", "--platform=any", "--verify=0"]
+    flags += ["--max-retries=0", *(["--rounds=6"] if interface == "rounds" else [])]
+    words = ["--", "--stumble"] if end == "paused" else []
+    admin.run("train", PROGRAMS / f"{interface}.py", *flags, *words)
+    admin.wait_for_phase(name, "paused" if words else "completed")
+
+
+def fill(admin):
     """Stores some of everything. A part is in the snapshot, and the rest only in the log."""
-    (work / "code").mkdir()
-    (work / "code/train.py").write_text(TRAIN)
-    (work / "yearly.toml").write_text(SCHEDULE)
-    (work / "notes").write_bytes(bytes(range(256)) * 1024)
+    store_data(admin)
+    run_tasks(admin)
+    for name in TRAININGS[::2]:
+        train(admin, name)
+    admin.run("cluster", "snapshot")
+    for name in TRAININGS[1::2]:
+        train(admin, name)
+    admin.run("kv", "put", "after-snapshot", "2")
+    calls = [PYTHON, PROGRAMS / "calls.py"]
+    return subprocess.check_output(calls, env=admin.environ, text=True).strip()
 
-    def train(name, rounds):
-        flags = [
-            "--name",
-            name,
-            "--rounds",
-            rounds,
-            "--shards",
-            2,
-            "--trainers",
-            1,
-            "--seed",
-            7,
-            "--platform",
-            "any",
-        ]
-        cluster.run("train", work / "code/train.py", *flags, "--watch")
 
-    cluster.run("kv", "put", "before-snapshot", "1")
-    cluster.run("artifact", "push", work / "notes", "notes")
-    cluster.run("queue", "put", "research", "--weight", 3, "--max-running", 5)
-    cluster.run("job", "submit", work / "yearly.toml")
-    cluster.run("schedule", "pause", "yearly")
-    cluster.run("user", "add", "reader", "--role", "reader")
-    train("whole", 6)
-    cluster.run("cluster", "snapshot")
-    train("half", 3)
-    submit = ["job", "submit", "--type", "command", "--wait", "--name"]
-    cluster.run(*submit, "elements", "--array", 2, "--", "echo", "done")
-    cluster.run(*submit, "failing", "--set", "task.max_retries=0", "--", "false", check=False)
-    cluster.run("kv", "put", "after-snapshot", "2")
+def digest_of(admin, artifact):
+    (ORIGIN / "file").unlink()
+    admin.run("artifact", "get", artifact, ORIGIN / "file")
+    return hashlib.sha256((ORIGIN / "file").read_bytes()).hexdigest()
 
 
 def anonymous(member):
-    if Path(member.name).name.startswith(NOT_DATA):
+    if Path(member.name).name in NOT_DATA or member.name.endswith("raftgrid/log"):
         return None
     member.uid = 0
     member.gid = 0
@@ -108,30 +136,34 @@ def anonymous(member):
     return member
 
 
-def main(version):
-    out = Path(__file__).parent / version
-    out.mkdir()
-    (out / "descriptors.binpb.xz").write_bytes(lzma.compress(compile_protos().SerializeToString()))
-    with tempfile.TemporaryDirectory() as name:
-        work = Path(name)
-        with OneReplica(work) as cluster:
-            cluster.start()
-            fill(cluster, work)
-            answers = {question: cluster.json(*question.split()) for question in QUESTIONS}
-        (out / "answers.json").write_text(json.dumps(answers, indent=1) + "\n")
-        with tarfile.open(out / "data.tar.xz", "w:xz") as archive:
-            archive.add(cluster.data_dir, cluster.data_dir.name, filter=anonymous)
+def main(name, sources):
+    out = Path(__file__).parent / name
+    out.mkdir(exist_ok=True)
+    ORIGIN.mkdir()
+    (ORIGIN / "venv").symlink_to(sys.prefix)
+    shutil.copytree(sources, ORIGIN / "src")
+    shutil.copytree(Path(__file__).parent / "programs", PROGRAMS)
+    with alone_at_the_addresses(machines_in(ORIGIN, sources=ORIGIN / "src")) as machines:
+        admin = machines[0]
+        found(machines)
+        call = fill(admin)
+        files = {artifact: digest_of(admin, artifact) for artifact in FILES}
+        wait_until(lambda: any((ORIGIN / "mirror").glob(f"*/blobs/{files['large']}")))
+        answers = {question: admin.json(*question.split()) for question in QUESTIONS}
+        for machine in machines:
+            machine.kill()
+        with tarfile.open(out / "machines.tar.xz", "x:xz") as archive:
+            for folder in [*(machine.home for machine in machines), ORIGIN / "mirror"]:
+                archive.add(folder, folder.name, filter=anonymous)
         # A backup makes a snapshot. So it comes last, and the data above keep entries that are only
         # in the log.
-        with OneReplica(work) as cluster:
-            cluster.start()
-            cluster.run("cluster", "backup", work / "backup.tar")
-        with (
-            open(work / "backup.tar", "rb") as plain,
-            lzma.open(out / "backup.tar.xz", "wb") as packed,
-        ):
-            shutil.copyfileobj(plain, packed)
+        start_all(machines)
+        admin.run("cluster", "backup", ORIGIN / "backup.tar")
+    (out / "backup.tar.xz").write_bytes(lzma.compress((ORIGIN / "backup.tar").read_bytes()))
+    facts = {"answers": answers, "files": files, "call": call}
+    (out / "answers.json").write_text(json.dumps(facts, indent=1) + "\n")
+    shutil.rmtree(ORIGIN)
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    main(*sys.argv[1:])
