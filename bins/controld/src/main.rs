@@ -2,6 +2,7 @@
 
 mod access;
 mod check;
+mod fence;
 mod forwarding;
 mod gossip;
 mod http;

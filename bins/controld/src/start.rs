@@ -33,6 +33,7 @@ use slog::{Logger, error, info, warn};
 
 use crate::access::{self, anonymous, peer_rule};
 use crate::check::resolves;
+use crate::fence::Fence;
 use crate::forwarding::ForwardingTarget;
 use crate::{Shutdown, gossip, http, mirror, tls};
 
@@ -96,8 +97,9 @@ pub(crate) fn start(
     let replica = run(&config, booted, transport, peers, disk_gauge(disk_space, logger), logger)?;
     network.attach(&config, &replica);
     let cluster_id = network.identity.cluster_id.clone();
+    let fenced = network.fence(&config, &replica, peer_stores.clone()).watch(shutdown.clone());
     let superseded = superseded(&config, &replica, peer_stores, shutdown, logger);
-    let opened = open_ports(&config, network, superseded, &replica, logger);
+    let opened = fenced.and_then(|()| open_ports(&config, network, superseded, &replica, logger));
     let mirrored = opened.and_then(|(servers, http)| {
         let mirror = config
             .mirror
@@ -223,6 +225,22 @@ impl Network {
         (network, transport)
     }
 
+    fn fence(
+        &self,
+        config: &StartupConfig,
+        replica: &Arc<Replica>,
+        stores: PeerStores<RocksDisk>,
+    ) -> Fence {
+        Fence {
+            replica: Arc::downgrade(replica),
+            identity: self.identity.clone(),
+            dialer: Dialer::new(self.env.clone(), self.tls.clone()),
+            book: self.book.clone(),
+            stores,
+            data_dir: config.data_dir.clone(),
+        }
+    }
+
     /// Delivers Raft messages to the replica, and follows its list of members.
     fn attach(&self, config: &StartupConfig, replica: &Arc<Replica>) {
         let book = self.book.clone();
@@ -280,8 +298,11 @@ fn open_store(
         BootMode::Bootstrap { cluster_id, .. } => (cluster_id, true),
         BootMode::Join { cluster_id, .. } => (cluster_id, false),
     };
-    let booted =
-        Store::open_with(disk, &config.data_dir, config.membership.boot.clone(), |store_uuid| {
+    let mut booted = Store::open_with(
+        disk.clone(),
+        &config.data_dir,
+        config.membership.boot.clone(),
+        |store_uuid| {
             let store_uuid = store_uuid.map_or_else(Vec::new, |id| id.as_bytes().to_vec());
             let check = BootstrapCheck {
                 env: env.clone(),
@@ -295,7 +316,13 @@ fn open_store(
                 logger: logger.clone(),
             };
             Ok(check.run()?)
-        })?;
+        },
+    )?;
+    if raftgrid_recovery::migrate(&disk, &config.data_dir, &mut booted)? {
+        info!(logger, "migrated the data of commit 210795f6");
+        drop(booted);
+        booted = Store::open(disk, &config.data_dir, config.membership.boot.clone())?;
+    }
     if booted.report.created && bootstraps {
         warn!(logger, "created a new cluster, because the data directory was empty";
             "cluster" => cluster_id, "data_dir" => shown(&config.data_dir));

@@ -12,6 +12,7 @@ use raftgrid_worker::process::shim::{RunTask, run_task};
 pub(crate) const COMMAND: &str = "run-task";
 
 const USAGE: &str = "usage: workerd run-task --parent PID --tag TAG [--cgroup DIR] [--user U:G] \
+    [--sandbox METHOD ROLE [(--hide | --read | --write) PATH]...] \
     (exec -- PROGRAM [ARGUMENTS] | matmul N SEED)
        workerd run-task reaper GENERATION FOLDER";
 

@@ -268,7 +268,7 @@ fn a_corrupt_or_incomplete_backup_is_refused_and_creates_nothing() {
 }
 
 #[test]
-fn a_single_remaining_replica_recovers_alone_and_refuses_the_old_ones() {
+fn a_single_remaining_replica_recovers_alone_and_fences_the_old_ones() {
     let mut cluster = Cluster::start(3, &[]);
     let artifacts = upload(&cluster, 3);
     (0..20).for_each(|number| submit(&cluster, &format!("task-{number}")));
@@ -305,15 +305,12 @@ fn a_single_remaining_replica_recovers_alone_and_refuses_the_old_ones() {
     let tasks = json(&cluster, &["task", "ls"]);
     assert_eq!(tasks.as_array().map(Vec::len), Some(20), "{tasks}");
     submit(&cluster, "alone");
-    // The remaining replica refuses one that returns with its old disk.
+    // A replica that returns with its old disk ends.
     cluster.start_replica(returns);
-    let old_id = done["old_cluster_id"].as_str().expect("an id").to_owned();
-    let refused = |line: &str| line.contains("peer stream refused") && line.contains(&old_id);
-    wait_for("the refusal", || {
-        let log = std::fs::read_to_string(cluster.log(left)).unwrap_or_default();
-        log.lines().any(refused).then_some(())
+    wait_for("the fence", || {
+        let log = std::fs::read_to_string(cluster.log(returns)).unwrap_or_default();
+        log.contains("is fenced").then_some(())
     });
-    assert_ne!(cluster.state(returns).map(|state| state.role), Some("leader".to_owned()));
     cluster.kill(returns);
     // The id of the old replica cannot be used again.
     let old = cluster.replicas[returns].node.to_string();
@@ -343,8 +340,8 @@ fn join_two_replicas(cluster: &mut Cluster, left: usize, cluster_id: &str) {
         cluster.start_replica(joiner);
         cluster.add_learner(joiner);
         voters.push(cluster.replicas[joiner].node);
-        cluster.wait_for_voters(&voters);
     }
+    cluster.wait_for_voters(&voters);
 }
 
 /// Checks that every artifact that `recover` did not report as lost can be read.

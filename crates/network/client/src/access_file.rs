@@ -150,7 +150,9 @@ fn read_text(path: &Path) -> Result<String, AccessProblem> {
         Some("-") => Box::new(std::io::stdin()),
         _ => Box::new(std::fs::File::open(path)?),
     };
-    Ok(std::io::read_to_string(source.take(FILE_BYTES_MAX))?)
+    let mut bytes = Vec::new();
+    source.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+    Ok(encoding_rs::UTF_8.decode(&bytes).0.into_owned())
 }
 
 #[cfg(test)]

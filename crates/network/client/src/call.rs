@@ -24,6 +24,7 @@ use crate::endpoints::Endpoints;
 use crate::error::ClientError;
 use crate::handshake::HandshakeProblem;
 use crate::limits::{BACKOFF, HANDSHAKE_TIMEOUT};
+use crate::suspects::Suspects;
 
 /// Reads have batches of their own, because they go to other replicas and wait for no disk.
 #[derive(Default)]
@@ -258,8 +259,9 @@ impl Client {
         let mut pauses = Pauses::default();
         let mut tried = 0_usize;
         let mut failed_handshakes = 0;
+        let mut suspects = Suspects::default();
         loop {
-            let endpoint = self.preferred();
+            let endpoint = suspects.required(tried).unwrap_or_else(|| self.preferred());
             let error = match attempt(&endpoint) {
                 Ok(value) => return Ok(value),
                 Err(error) => error,
@@ -268,6 +270,7 @@ impl Client {
                 return Err(error);
             }
             self.note_failure(&endpoint, &error);
+            suspects.note(&endpoint, &error);
             tried += 1;
             let endpoints = self.inner.endpoints.lock().count();
             let overloaded = matches!(
@@ -397,6 +400,7 @@ impl Pauses {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::CALL_TIMEOUT;
 
     fn client(endpoints: &[&str]) -> Client {
         Client::new(ClientConfig::new(endpoints.iter().copied())).expect("the endpoints are valid")
@@ -404,6 +408,24 @@ mod tests {
 
     fn unavailable(endpoint: &str, cause: &str) -> ClientError {
         ClientError::unavailable(endpoint, cause.to_owned())
+    }
+
+    #[test]
+    fn a_request_with_which_two_replicas_have_vanished_goes_to_no_third() {
+        let ask = |first_cause: &str| {
+            let mut asked = Vec::new();
+            let _failed = client(&["a:1", "b:2", "c:3"]).retry(CALL_TIMEOUT, |endpoint, _| {
+                asked.push(endpoint.to_owned());
+                match asked.len() {
+                    1 => Err(unavailable(endpoint, first_cause)),
+                    2..=5 => Err(unavailable(endpoint, "Socket closed")),
+                    _ => Ok(()),
+                }
+            });
+            asked.join(" ")
+        };
+        assert_eq!(ask("recvmsg:Connection reset by peer"), "a:1 b:2 a:1 b:2 a:1 b:2");
+        assert_eq!(ask("failed to connect to all addresses"), "a:1 b:2 c:3 c:3 b:2 c:3");
     }
 
     #[test]

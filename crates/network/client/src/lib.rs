@@ -46,6 +46,7 @@ mod node;
 mod queue;
 mod schedule;
 mod stream;
+mod suspects;
 mod task;
 mod watch;
 mod watchdog;

@@ -17,6 +17,9 @@ pub const BACKOFF: Backoff = Backoff { first_ms: 20, max_ms: 500 };
 /// A call ends after this time if all endpoints fail in the TLS handshake. Waiting rarely helps
 /// then.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a request goes to no further replica after two have vanished with it. A service is
+/// back by then.
+pub const SUSPICION_TIME: Duration = Duration::from_secs(60);
 /// Timeout of a call, unless the caller sets another.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Pause between two questions how much of an upload a replica has.

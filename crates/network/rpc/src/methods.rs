@@ -105,6 +105,8 @@ methods! {
         (UpdateCheckpointsRequest) -> UpdateCheckpointsResponse;
     GET_SECRETS [Work, audited]: Unary "/raftgrid.v1.NodeService/GetSecrets"
         (GetSecretsRequest) -> GetSecretsResponse;
+    FIND_OWNERS [Work]: Unary "/raftgrid.v1.NodeService/FindOwners"
+        (FindOwnersRequest) -> FindOwnersResponse;
     LIST_NODES [Read]: Unary "/raftgrid.v1.NodeService/ListNodes"
         (ListNodesRequest) -> ListNodesResponse;
     DRAIN_NODE [Operate, audited]: Unary "/raftgrid.v1.NodeService/DrainNode"
@@ -228,6 +230,8 @@ methods! {
     CLUSTER_SNAPSHOT [Admin, audited]: Unary "/raftgrid.v1.ClusterService/Snapshot"
         (SnapshotRequest) -> SnapshotResponse;
     CLUSTER_ADD_LEARNER [Admin, audited]: Unary "/raftgrid.v1.ClusterService/AddLearner"
+        (ChangeMemberRequest) -> ChangeMemberResponse;
+    CLUSTER_FILL_REPLICA [Admin, audited]: Unary "/raftgrid.v1.ClusterService/FillReplica"
         (ChangeMemberRequest) -> ChangeMemberResponse;
     CLUSTER_ADD_VOTER [Admin, audited]: Unary "/raftgrid.v1.ClusterService/AddVoter"
         (ChangeMemberRequest) -> ChangeMemberResponse;

@@ -22,7 +22,7 @@ use raftgrid_grpc::local_user::SameUser;
 use raftgrid_grpc::port::{ListenError, listen_mutual};
 use raftgrid_grpc::request::answer_single;
 use raftgrid_grpc::tls::Tls;
-use raftgrid_raft_driver::NodeId;
+use raftgrid_raft_driver::{Index, NodeId};
 use raftgrid_transport_proto::{
     CheckBootstrapRequest, CheckBootstrapResponse, RaftDone, RaftFrame,
 };
@@ -37,17 +37,19 @@ use crate::handshake::{
 use crate::limits;
 use crate::methods::{PEER_CHECK_BOOTSTRAP, PEER_RAFT};
 
-/// Answers the question of another bootstrap member. `has_entries`: whether this replica has
-/// entries that a leader wrote.
+/// Answers the question of another member. `last_index` is that of this replica's log.
 pub(crate) fn answer_check(
     validator: &Arc<HandshakeValidator>,
     ctx: &RpcContext<'_>,
-    has_entries: impl FnOnce() -> bool + Send + 'static,
+    last_index: impl FnOnce() -> Index + Send + 'static,
     call: (RequestStream<CheckBootstrapRequest>, ClientStreamingSink<CheckBootstrapResponse>),
 ) {
     let serve = |caller: PeerIdentity, request: CheckBootstrapRequest| async move {
+        let last_index = last_index();
         Ok(CheckBootstrapResponse {
-            has_entries: has_entries(),
+            // The first index is that of the bootstrap members' snapshot.
+            has_entries: last_index > 1,
+            last_index,
             ..caller.check_bootstrap(request.get_hello())?
         })
     };
@@ -139,7 +141,7 @@ impl BootstrapCheck {
             Arc::new(validator.with_tls(self.tls.clone()).with_same_user(self.same_user.clone()));
         let service = grpcio::ServiceBuilder::new()
             .add_client_streaming_handler(&PEER_CHECK_BOOTSTRAP, move |ctx, stream, sink| {
-                answer_check(&validator, &ctx, || false, (stream, sink))
+                answer_check(&validator, &ctx, || 0, (stream, sink))
             })
             .build();
         // The server stops when this function returns, and the replica opens the port again.

@@ -14,7 +14,7 @@ use raftgrid_grpc::local_user::SameUser;
 use raftgrid_grpc::request::status;
 use raftgrid_grpc::tls::{Tls, proved_names};
 use raftgrid_raft_driver::{NodeId, PeerVersions};
-use raftgrid_store::StoreError;
+use raftgrid_store::{StoreError, origin_of};
 use raftgrid_telemetry::Counter;
 use raftgrid_transport_proto::{CheckBootstrapResponse, PeerHello};
 use slog::{Logger, error, warn};
@@ -330,12 +330,10 @@ impl PeerIdentity {
         let own = &self.validator.identity;
         // After a recovery or a restore, the id of the cluster begins with the one from the
         // settings.
-        let renamed = own
-            .cluster_id
-            .strip_prefix(hello.get_cluster_id())
-            .is_some_and(|rest| rest.starts_with('+'));
-        if renamed && !hello.get_cluster_id().is_empty() {
+        let theirs = hello.get_cluster_id();
+        if theirs != own.cluster_id && origin_of(theirs) == origin_of(&own.cluster_id) {
             response.set_store_uuid(own.store_uuid.clone());
+            response.set_related_cluster_id(own.cluster_id.clone());
             return Ok(response);
         }
         if let Some(why) = self.validator.mismatch(hello, &self.certificate_names) {

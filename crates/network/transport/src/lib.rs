@@ -25,6 +25,7 @@ mod snapshot_receive;
 mod snapshot_send;
 mod snapshot_store;
 mod snapshots;
+mod successor;
 mod transport;
 
 pub use address_book::{AddressBook, Hints};
@@ -40,4 +41,5 @@ pub use raft::{Raft, RaftSlot};
 pub use service::RaftService;
 pub use snapshot_store::StoredSnapshots;
 pub use snapshots::{SnapshotFile, SnapshotFiles, SnapshotSink, SnapshotSource};
+pub use successor::is_in_successor;
 pub use transport::PeerTransport;

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use raftgrid_raft_driver::{Message, NodeId, PeerVersions, RaftHandle, Role, Term};
+use raftgrid_raft_driver::{Index, Message, NodeId, PeerVersions, RaftHandle, Role, Term};
 
 /// The running replica as the transport sees it. No method blocks.
 pub trait Raft: Send + Sync {
@@ -10,9 +10,8 @@ pub trait Raft: Send + Sync {
     fn step(&self, message: Message) -> bool;
     /// Returns the term in which this replica leads, or `None` if it doesn't lead.
     fn leading_term(&self) -> Option<Term>;
-    /// Returns whether the log continues after the entry with which a cluster is created. Then a
-    /// leader wrote to it.
-    fn has_entries(&self) -> bool;
+    /// Returns the last index of its log.
+    fn last_index(&self) -> Index;
     /// Reports that the last message to `node` was not delivered.
     fn unreachable(&self, node: NodeId);
     /// Reports whether a snapshot was delivered. Called exactly once per snapshot.
@@ -27,8 +26,8 @@ impl Raft for RaftHandle {
         let status = self.status();
         (status.role == Role::Leader).then_some(status.term)
     }
-    fn has_entries(&self) -> bool {
-        self.status().last > 1
+    fn last_index(&self) -> Index {
+        self.status().last
     }
     fn unreachable(&self, node: NodeId) {
         RaftHandle::unreachable(self, node);
@@ -77,9 +76,9 @@ impl RaftSlot {
         self.raft.get().and_then(|raft| raft.leading_term())
     }
 
-    /// Returns false if the replica doesn't run yet.
-    pub(crate) fn has_entries(&self) -> bool {
-        self.raft.get().is_some_and(|raft| raft.has_entries())
+    /// Returns 0 if the replica doesn't run yet.
+    pub(crate) fn last_index(&self) -> Index {
+        self.raft.get().map_or(0, |raft| raft.last_index())
     }
 
     pub(crate) fn unreachable(&self, node: NodeId) {

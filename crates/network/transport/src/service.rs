@@ -169,7 +169,7 @@ impl RaftService {
                 &methods::PEER_CHECK_BOOTSTRAP,
                 move |ctx, stream, sink| {
                     let raft_slot = raft_slot.clone();
-                    answer_check(&validator, &ctx, move || raft_slot.has_entries(), (stream, sink))
+                    answer_check(&validator, &ctx, move || raft_slot.last_index(), (stream, sink))
                 },
             )
             .build();

@@ -26,6 +26,10 @@ pub struct Config {
     /// How many of them are kept for each group: jobs and tasks, each. Jobs with a model don't
     /// count.
     pub retention_max: usize,
+    /// Whether `retention_ms` also applies to those with results.
+    pub results_expire: bool,
+    /// Whether `retention_max` also applies to those with files.
+    pub results_count: bool,
     /// How long the history of keys is kept.
     pub kv_history_ms: u64,
     /// Seed for the jitter of retry delays.
@@ -46,6 +50,8 @@ impl Config {
             backoff_ms_max: 5_000,
             retention_ms: RETENTION_MS_DEFAULT,
             retention_max: RETENTION_MAX_DEFAULT,
+            results_expire: false,
+            results_count: false,
             kv_history_ms: KV_HISTORY_MS_DEFAULT,
             jitter_seed: 0,
         }
@@ -64,6 +70,8 @@ impl Config {
             backoff_ms_max: 60_000,
             retention_ms: RETENTION_MS_DEFAULT,
             retention_max: RETENTION_MAX_DEFAULT,
+            results_expire: false,
+            results_count: false,
             kv_history_ms: KV_HISTORY_MS_DEFAULT,
             jitter_seed: 0,
         }

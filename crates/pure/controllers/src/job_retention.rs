@@ -1,12 +1,14 @@
 //! Deletes jobs and tasks that ended long ago, or that are too many. Proposes DeleteEnded.
 //!
-//! Each group of users has its own counts, so no group pushes out the results of another. A job
-//! that made a model is deleted only by its age. What ended within the last `RETENTION_MS_MIN`
-//! always stays: its worker or client may still ask for it.
+//! Each group of users has its own counts, so no group pushes out the jobs of another. A job or a
+//! task with results stays, unless an admin has set a limit. Even then, one with a model or a
+//! checkpoint is deleted only by its age. What ended within the last `RETENTION_MS_MIN` always
+//! stays: its worker or client may still ask for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_proto::v1::{Command_oneof_kind, DeleteEnded, RetentionClass};
+use raftgrid_state_machine::OWNERS_AND_RESULTS;
 
 use crate::config::Config;
 use crate::limits::{DELETED_PER_STEP_MAX, RETENTION_MS_MIN};
@@ -19,9 +21,13 @@ use crate::view::Ended;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
     JobsWithModel,
+    JobsWithFiles,
     Jobs,
+    TasksWithFiles,
     Tasks,
 }
+
+const NEVER: u64 = u64::MAX;
 
 /// A kind, and a group of users.
 type ListId = (Kind, Vec<u8>);
@@ -44,17 +50,21 @@ impl JobRetention {
                 return set_member(&mut self.deleting, ended.sequence, ended.present);
             }
             RetentionClass::RETENTION_TRAINING => Kind::JobsWithModel,
+            RetentionClass::RETENTION_JOB_WITH_FILES => Kind::JobsWithFiles,
+            RetentionClass::RETENTION_TASK_WITH_FILES => Kind::TasksWithFiles,
             RetentionClass::RETENTION_JOB => Kind::Jobs,
             RetentionClass::RETENTION_TASK => Kind::Tasks,
         };
         let id = (kind, ended.owner);
         let list = self.lists.entry(id.clone()).or_default();
         set_member(list, (ended.ended_ms, ended.sequence), ended.present);
-        if let Some((ended_ms, _)) = list.first() {
-            self.next.set(id, due_ms(config, kind, list.len(), *ended_ms));
-        } else {
-            self.next.clear(&id);
-            self.lists.remove(&id);
+        match list.first().map(|(ended_ms, _)| due_ms(config, kind, list.len(), *ended_ms)) {
+            Some(NEVER) => self.next.clear(&id),
+            Some(at) => self.next.set(id, at),
+            None => {
+                self.next.clear(&id);
+                self.lists.remove(&id);
+            }
         }
     }
 
@@ -67,9 +77,13 @@ impl JobRetention {
         let mut delete = DeleteEnded::default();
         // One job that is half deleted must not hold up the others.
         delete.job_sequences.extend(self.deleting.iter().take(DELETED_PER_STEP_MAX));
-        let due: Vec<&ListId> = self.next.due(now).take(DELETED_PER_STEP_MAX).collect();
+        // Before this version, the lists don't show what has results.
+        let may_delete =
+            context.view.cluster_version >= OWNERS_AND_RESULTS || config.results_expire;
+        let due = self.next.due(now).filter(|_| may_delete);
+        let due: Vec<&ListId> = due.take(DELETED_PER_STEP_MAX).collect();
         for (id, list) in due.iter().filter_map(|id| self.lists.get_key_value(*id)) {
-            let sequences = if id.0 == Kind::Tasks {
+            let sequences = if matches!(id.0, Kind::Tasks | Kind::TasksWithFiles) {
                 &mut delete.task_sequences
             } else {
                 &mut delete.job_sequences
@@ -109,6 +123,13 @@ fn kept_ms_min(config: &Config) -> u64 {
 
 /// The cluster time at which the oldest of `count` is deleted.
 fn due_ms(config: &Config, kind: Kind, count: usize, ended_ms: u64) -> u64 {
-    let are_too_many = kind != Kind::JobsWithModel && count > config.retention_max;
-    ended_ms.saturating_add(if are_too_many { kept_ms_min(config) } else { config.retention_ms })
+    let has_results = !matches!(kind, Kind::Jobs | Kind::Tasks);
+    let is_counted = !has_results || (config.results_count && kind != Kind::JobsWithModel);
+    if is_counted && count > config.retention_max {
+        ended_ms.saturating_add(kept_ms_min(config))
+    } else if !has_results || config.results_expire {
+        ended_ms.saturating_add(config.retention_ms)
+    } else {
+        NEVER
+    }
 }

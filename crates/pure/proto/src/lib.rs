@@ -12,6 +12,7 @@ pub mod goodput;
 pub mod groups;
 mod job_phases;
 pub mod limits;
+pub mod node_labels;
 pub mod outputs;
 pub mod packing_rules;
 pub mod pins;
@@ -20,6 +21,7 @@ pub mod round_times;
 pub mod shard_states;
 pub mod sites;
 pub mod task_types;
+pub mod task_variables;
 pub mod trainers;
 
 #[allow(warnings, clippy::all, reason = "generated")]

@@ -154,3 +154,5 @@ pub const EXECUTOR_POOLS_MAX: usize = 256;
 pub const EXECUTOR_EXCEPTIONS_MAX: usize = 8;
 /// Tasks of a dag. One command creates all of them.
 pub const DAG_TASKS_MAX: usize = 1_024;
+/// Jobs and tasks about which a worker asks in one call of FindOwners.
+pub const FILE_OWNERS_PER_CALL_MAX: usize = 256;

@@ -4,6 +4,8 @@ use crate::v1::{DagTask, TaskSpec};
 
 /// Ends the name of an output that is a folder.
 pub const FOLDER_SUFFIX: &str = ".tar";
+/// The kind of the artifacts that a worker stores when a task ends.
+pub const OUTPUT_KIND: &str = "output";
 /// The kind of an uploaded artifact that is a folder as a tar file.
 pub const FOLDER_KIND: &str = "folder";
 
@@ -15,6 +17,17 @@ pub fn name_of(path: &str) -> &str {
 /// Returns the name of the artifact for an output that is a file.
 pub fn artifact_of(task_id: &str, path: &str) -> String {
     format!("{task_id}/outputs/{}", name_of(path))
+}
+
+/// Returns the name of the artifact for a file that a task has written without declaring it.
+pub fn artifact_of_undeclared(task_id: &str, name: &str) -> String {
+    format!("{task_id}/files/{name}")
+}
+
+/// Returns whether an artifact has files that a task didn't declare. They may contain anything, so
+/// only the task's user reads them.
+pub fn is_undeclared(kind: &str, name: &str) -> bool {
+    kind == OUTPUT_KIND && name.rsplit('/').nth(1) == Some("files")
 }
 
 /// Returns the paths of a task's outputs, the required ones first.

@@ -4,11 +4,13 @@
 
 use protobuf::Message;
 use raftgrid_proto::etcd::TxnRequest;
-use raftgrid_proto::v1::{Command, CommandBatch, CommandReply, KvTxn, MetaRow, Outcome};
+use raftgrid_proto::v1::{
+    Command, Command_oneof_kind, CommandBatch, CommandReply, KvTxn, MetaRow, Outcome,
+};
 
 use crate::commands;
 use crate::digest::StateDigest;
-use crate::error::{ApplyError, Fault};
+use crate::error::{ApplyError, Fault, Handled};
 use crate::feed::Feed;
 use crate::keys;
 use crate::limits::COMMANDS_PER_ENTRY_MAX;
@@ -59,34 +61,19 @@ fn apply_payloads(
         return Ok(Applied::default());
     }
     let rows = &Memo::new(rows);
-    let mut entry = Layer::new(rows);
-    let mut feed = Feed::default();
-    let mut saved = requests::SavedReplies::default();
-    let mut meta = read::meta(rows)?;
+    let mut entry = Entry::new(rows)?;
     let mut replies = Vec::with_capacity(payloads.len());
     let mut ordinal = 0;
     for (at, payload) in payloads.iter().enumerate() {
         let batch = CommandBatch::parse_from_bytes(payload.as_ref()).map_err(|cause| {
             ApplyError::Payload { index: entry_index, payload: at, cause: cause.to_string() }
         })?;
-        meta.cluster_time_ms = if raftgrid_base::mutant::on("cluster_time_from_wall_clock") {
-            batch.cluster_time_ms
-        } else {
-            meta.cluster_time_ms.max(batch.cluster_time_ms)
-        };
-        saved.age_ms = batch.request_age_ms;
+        entry.begin_batch(&batch);
         prefetch(rows, batch.get_commands())?;
         let mut answers = Vec::with_capacity(batch.commands.len());
         for command in batch.get_commands() {
             answers.push(if ordinal < COMMANDS_PER_ENTRY_MAX {
-                execute(
-                    &mut entry,
-                    &mut feed,
-                    &mut meta,
-                    &mut saved,
-                    Position::new(entry_index, ordinal),
-                    command,
-                )?
+                entry.execute(Position::new(entry_index, ordinal), command, commands::dispatch)?
             } else {
                 too_many_commands(entry_index)
             });
@@ -94,8 +81,8 @@ fn apply_payloads(
         }
         replies.push(answers);
     }
-    entry.set(Table::Meta, keys::ONLY.to_vec(), Some(encode(&meta)));
-    let changes = with_digest(rows, entry)?;
+    let feed = std::mem::take(&mut entry.feed);
+    let changes = with_digest(rows, entry.into_layer())?;
     Ok(Applied { feed: feed.finish(&changes), changes, replies })
 }
 
@@ -109,79 +96,93 @@ fn too_many_commands(entry_index: u64) -> CommandReply {
     refusal
 }
 
-fn execute(
-    entry: &mut Layer<'_>,
-    feed: &mut Feed,
-    meta: &mut MetaRow,
-    saved: &mut requests::SavedReplies,
-    position: Position,
-    command: &Command,
-) -> Result<CommandReply, ApplyError> {
-    let Some(kind) = &command.kind else {
-        return Err(ApplyError::UnknownCommand { index: position.index() });
-    };
-    let mut machine = Machine {
-        rows: Layer::new(entry),
-        meta: meta.clone(),
-        position,
-        principal: &command.principal,
-        token_id: &command.get_proof().token_id,
-        task_id: &command.get_proof().get_lease().task_id,
-        confined: command.confined,
-        request_id: &command.request_id,
-        kv_events: 0,
-        ended: Vec::new(),
-        training_events: Vec::new(),
-    };
-    // A saved reply comes first. The retry of a command that took effect must not get a refusal.
-    let checked = requests::find_reply(&machine, command).and_then(|saved| {
-        match (saved, command.proof.as_ref()) {
-            (None, Some(proof)) => commands::check_proof(&machine, proof).map(|()| None),
-            (saved, _) => Ok(saved),
-        }
-    });
-    match checked {
-        Ok(None) => {}
-        Ok(Some(reply)) => return Ok(reply),
-        Err(Fault::Refused(reply)) => return Ok(with_position(*reply, position)),
-        Err(Fault::Stop(error)) => return Err(error),
+/// An entry while it is applied.
+pub(crate) struct Entry<'a> {
+    layer: Layer<'a>,
+    feed: Feed,
+    meta: MetaRow,
+    saved: requests::SavedReplies,
+}
+
+impl<'a> Entry<'a> {
+    pub(crate) fn new(rows: &'a dyn Rows) -> Result<Self, RowsError> {
+        let meta = read::meta(rows)?;
+        let saved = requests::SavedReplies::default();
+        Ok(Self { layer: Layer::new(rows), feed: Feed::default(), meta, saved })
     }
-    let handled = precondition::check(&machine.rows, command)
-        .and_then(|()| commands::dispatch(&mut machine, kind));
-    let reply = match handled {
-        Ok(reply) => {
-            let Machine { rows, meta: after, .. } = machine;
-            *meta = after;
-            let changes = rows.into_changes();
-            feed.add(entry, &changes)?;
-            entry.absorb(changes);
-            reply
-        }
-        Err(Fault::Refused(reply)) => with_position(*reply, position),
-        Err(Fault::Stop(error)) => return Err(error),
-    };
-    if !command.request_id.is_empty() {
-        saved.save(entry, meta, position, command, &reply)?;
+
+    pub(crate) fn begin_batch(&mut self, batch: &CommandBatch) {
+        self.meta.cluster_time_ms = if raftgrid_base::mutant::on("cluster_time_from_wall_clock") {
+            batch.cluster_time_ms
+        } else {
+            self.meta.cluster_time_ms.max(batch.cluster_time_ms)
+        };
+        self.saved.age_ms = batch.request_age_ms;
     }
-    Ok(reply)
+
+    /// Lets `handler` run the command, unless it has run before or its preconditions fail.
+    pub(crate) fn execute(
+        &mut self,
+        position: Position,
+        command: &Command,
+        handler: impl FnOnce(&mut Machine<'_>, &Command_oneof_kind) -> Handled,
+    ) -> Result<CommandReply, ApplyError> {
+        let Some(kind) = &command.kind else {
+            return Err(ApplyError::UnknownCommand { index: position.index() });
+        };
+        let mut machine = Machine {
+            principal: &command.principal,
+            token_id: &command.get_proof().token_id,
+            task_id: &command.get_proof().get_lease().task_id,
+            confined: command.confined,
+            request_id: &command.request_id,
+            ..Machine::of_cluster(Layer::new(&self.layer), self.meta.clone(), position)
+        };
+        // A saved reply comes first. The retry of a command that took effect must not get a
+        // refusal.
+        let checked = requests::find_reply(&machine, command).and_then(|saved| {
+            match (saved, command.proof.as_ref()) {
+                (None, Some(proof)) => commands::check_proof(&machine, proof).map(|()| None),
+                (saved, _) => Ok(saved),
+            }
+        });
+        match checked {
+            Ok(None) => {}
+            Ok(Some(reply)) => return Ok(reply),
+            Err(Fault::Refused(reply)) => return Ok(with_position(*reply, position)),
+            Err(Fault::Stop(error)) => return Err(error),
+        }
+        let handled =
+            precondition::check(&machine.rows, command).and_then(|()| handler(&mut machine, kind));
+        let reply = match handled {
+            Ok(reply) => {
+                let Machine { rows, meta, .. } = machine;
+                let changes = rows.into_changes();
+                self.meta = meta;
+                self.feed.add(&self.layer, &changes)?;
+                self.layer.absorb(changes);
+                reply
+            }
+            Err(Fault::Refused(reply)) => with_position(*reply, position),
+            Err(Fault::Stop(error)) => return Err(error),
+        };
+        if !command.request_id.is_empty() {
+            self.saved.save(&mut self.layer, &mut self.meta, position, command, &reply)?;
+        }
+        Ok(reply)
+    }
+
+    pub(crate) fn into_layer(mut self) -> Layer<'a> {
+        self.layer.set(Table::Meta, keys::ONLY.to_vec(), Some(encode(&self.meta)));
+        self.layer
+    }
 }
 
 /// Runs a transaction that only reads, on rows that it can't change. The reply is that of a
 /// command.
 pub fn read_kv_txn(rows: &dyn Rows, request: TxnRequest) -> Result<CommandReply, ApplyError> {
-    let mut machine = Machine {
-        rows: Layer::new(rows),
-        meta: MetaRow::default(),
-        position: Position::new(0, 0),
-        principal: "",
-        token_id: "",
-        task_id: "",
-        confined: false,
-        request_id: "",
-        kv_events: 0,
-        ended: Vec::new(),
-        training_events: Vec::new(),
-    };
+    let mut machine =
+        Machine::of_cluster(Layer::new(rows), MetaRow::default(), Position::new(0, 0));
     let txn = KvTxn { request: Some(request).into(), ..KvTxn::default() };
     match commands::read_txn(&mut machine, &txn) {
         Ok(reply) => Ok(reply),

@@ -26,6 +26,8 @@ use crate::rows::{Rows, RowsError, Table};
 use crate::tables::{demand, is_over};
 use crate::views;
 
+pub(crate) use groups::group_usage;
+
 /// Checks the whole state. Returns a line for each violation.
 pub fn check_invariants(rows: &dyn Rows) -> Result<Vec<String>, RowsError> {
     let mut violations = Vec::new();
@@ -49,7 +51,7 @@ pub fn check_invariants(rows: &dyn Rows) -> Result<Vec<String>, RowsError> {
     artifacts::check_names(rows, &mut violations)?;
     artifacts::check_usage(rows, &mut violations)?;
     artifacts::check_values(rows, &mut violations)?;
-    groups::check_usage(rows, &tasks, &mut violations)?;
+    groups::check_usage(rows, &mut violations)?;
     groups::check_owners(rows, &tasks, &mut violations)?;
     groups::check_tokens(rows, &mut violations)?;
     if views::digest(rows)? != full_digest(rows)? {

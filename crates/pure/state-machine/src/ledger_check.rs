@@ -22,6 +22,8 @@ pub struct LedgerCheck {
     chain_hash: Vec<u8>,
     /// By shard: the row after the last one that it has used.
     cursors: BTreeMap<u32, u64>,
+    /// Rounds of an earlier format. Their inputs and their rows can't be checked.
+    migrated_rounds: u64,
     fault: Option<LedgerFault>,
 }
 
@@ -54,6 +56,10 @@ impl LedgerCheck {
         let hash = chain_hash(&self.chain_hash, &inputs_hash, &round.update_digest);
         if round.round != self.rounds {
             Some("it is missing")
+        } else if round.is_migrated {
+            // Only the first rounds can come from an earlier format.
+            self.migrated_rounds += 1;
+            (self.migrated_rounds != self.rounds + 1).then_some("its hash is wrong")
         } else if round.entries.len() < round.expected as usize {
             Some("a gradient is lost")
         } else if !round.entries.is_sorted_by(|one, next| one.shard < next.shard) {
@@ -70,7 +76,8 @@ impl LedgerCheck {
         round.entries.iter().filter(|entry| entry.has_rows()).all(|entry| {
             let span = entry.get_rows();
             let cursor = self.cursors.insert(entry.shard, span.first.saturating_add(span.count));
-            cursor.unwrap_or(0) == span.first
+            cursor
+                .map_or(self.migrated_rounds > 0 || span.first == 0, |cursor| cursor == span.first)
         })
     }
 }

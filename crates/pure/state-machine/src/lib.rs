@@ -46,6 +46,7 @@ mod ledger;
 mod ledger_check;
 pub mod limits;
 mod machine;
+pub mod migration;
 mod next_version;
 mod overlay;
 mod position;
@@ -63,15 +64,16 @@ mod row_cache;
 pub mod rows;
 mod tables;
 mod text_limits;
+mod versions;
 pub mod views;
 pub mod watched;
 
 pub use apply::{Applied, apply, read_kv_txn};
 pub use coding::Code;
 pub use commands::{
-    BUNDLE_KIND, CLUSTER_VERSION, InvalidTraining, InvalidTxn, LOG_KIND, SHARD_STATE_KIND,
-    UPDATE_KIND, check_kv_txn, check_training, has_files, has_puts, lineage_inputs, may_hold,
-    may_offer, minimum_version, report_digest, required_inputs_of_job, required_inputs_of_task,
+    BUNDLE_KIND, InvalidTraining, InvalidTxn, LOG_KIND, SHARD_STATE_KIND, UPDATE_KIND,
+    check_kv_txn, check_training, has_files, has_puts, lineage_inputs, may_hold, may_offer,
+    minimum_version, report_digest, required_inputs_of_job, required_inputs_of_task,
     tasks_of_element,
 };
 pub use disk_space::frees_space;
@@ -89,3 +91,4 @@ pub use proposal::{batch, command, command_for, encode_batch};
 pub use quota::{OverQuota, within_quota};
 pub use round_policy::{Nondeterministic, RoundPolicy, is_opening};
 pub use rows::{Change, MemRows, Rows, RowsError, TABLES, Table, Visit};
+pub use versions::{CLUSTER_VERSION, OWNERS_AND_RESULTS};

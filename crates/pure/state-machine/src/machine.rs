@@ -47,7 +47,24 @@ pub(crate) enum TrainingEvent {
     JobChanged(u64),
 }
 
-impl Machine<'_> {
+impl<'a> Machine<'a> {
+    /// The state as a command of the cluster itself sees it.
+    pub(crate) fn of_cluster(rows: Layer<'a>, meta: MetaRow, position: Position) -> Self {
+        Self {
+            rows,
+            meta,
+            position,
+            principal: "",
+            token_id: "",
+            task_id: "",
+            confined: false,
+            request_id: "",
+            kv_events: 0,
+            ended: Vec::new(),
+            training_events: Vec::new(),
+        }
+    }
+
     /// Cluster time in milliseconds.
     pub(crate) fn now_ms(&self) -> u64 {
         self.meta.cluster_time_ms
@@ -71,17 +88,9 @@ impl Machine<'_> {
         part: impl FnOnce(&mut Machine<'_>) -> Handled,
     ) -> Result<Result<CommandReply, CommandReply>, Fault> {
         let mut inner = Machine {
-            rows: Layer::new(&self.rows),
-            meta: self.meta.clone(),
-            position: self.position,
             principal,
-            token_id: "",
-            task_id: "",
-            confined: false,
-            request_id: "",
             kv_events: self.kv_events,
-            ended: Vec::new(),
-            training_events: Vec::new(),
+            ..Machine::of_cluster(Layer::new(&self.rows), self.meta.clone(), self.position)
         };
         match part(&mut inner) {
             Ok(reply) => {

@@ -33,6 +33,11 @@ impl<'a> Layer<'a> {
         self.changes
     }
 
+    /// Returns the keys that this layer has set in a table.
+    pub(crate) fn changed_keys(&self, table: Table) -> Vec<Vec<u8>> {
+        self.changes.get(&table).into_iter().flat_map(BTreeMap::keys).cloned().collect()
+    }
+
     /// Adds the changes of the layer above.
     pub(crate) fn absorb(&mut self, above: Changes) {
         for (table, rows) in above {

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::fmt;
 
 use raftgrid_proto::groups::group_of;
+use raftgrid_proto::node_labels::{ONLY_BECAUSE, ONLY_FOR};
 use raftgrid_proto::task_types::{TASK_TYPES, TRAIN};
 use raftgrid_proto::v1::{Eligibility, Node, NodeRow, NodeStatus, Resources, Task};
 
@@ -21,6 +22,13 @@ pub enum Unfit {
     Eligibility(Eligibility),
     /// The node is bound to other groups than this one, which is the task's.
     Group(String),
+    /// The node can't confine tasks, so it runs only those of its owner.
+    Owner {
+        /// A principal.
+        owner: String,
+        /// For people.
+        why: String,
+    },
     /// The node doesn't satisfy a constraint of the task.
     Constraint {
         /// The attribute, such as `region` or the key of a label.
@@ -61,6 +69,7 @@ impl fmt::Display for Unfit {
             }
             Self::Constraint { key, wanted, .. } => write!(f, "has no {key}, wanted {wanted}"),
             Self::Group(group) => write!(f, "runs no tasks of group {group}"),
+            Self::Owner { owner, why } => write!(f, "runs only the tasks of {owner}: {why}"),
             Self::Unable(task_type) => {
                 write!(f, "cannot run tasks of type {task_type}; see its log")
             }
@@ -124,7 +133,28 @@ fn check_constraints(task: &Task, node: &Node) -> Result<(), Unfit> {
             found,
         })?;
     }
-    check_gpus(task, gpus::count_suitable(task, node))
+    check_gpus(task, gpus::count_suitable(task, node))?;
+    check_owner(task, node)
+}
+
+/// Comes last, because a command ignores it (`is_assignable`).
+fn check_owner(task: &Task, node: &Node) -> Result<(), Unfit> {
+    match node.label(ONLY_FOR) {
+        Some(owner) if !task.principal.is_empty() && task.principal != owner => {
+            let why = node.label(ONLY_BECAUSE).unwrap_or_default().to_owned();
+            Err(Unfit::Owner { owner: owner.to_owned(), why })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Like `eligible`, for a command. A leader of an older release doesn't know the owners of nodes,
+/// and all replicas must accept its plan. The node then refuses the task itself.
+pub(crate) fn is_assignable(task: &Task, node: &Node) -> Result<(), Unfit> {
+    match eligible(task, node) {
+        Err(Unfit::Owner { .. }) => Ok(()),
+        other => other,
+    }
 }
 
 /// Fails if the task needs more GPUs than `suitable`.

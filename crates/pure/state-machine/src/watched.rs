@@ -70,7 +70,7 @@ mod tests {
     use raftgrid_proto::v1::{SubmitJob, SubmitTask};
 
     use super::*;
-    use crate::commands::CLUSTER_VERSION;
+    use crate::CLUSTER_VERSION;
     use crate::rows::MemRows;
     use crate::{KvWrite, apply, command, encode_batch, views};
 

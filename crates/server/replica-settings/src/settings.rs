@@ -221,13 +221,14 @@ pub struct ControldSettings {
     #[structopt(long, name = "raft.cluster_version_max", value_name = "N")]
     pub raft_cluster_version_max: Option<u64>,
 
-    /// How long [ended jobs](../explanation/life-cycles.md#ended-jobs) and their models are kept;
-    /// the leader's value counts. A replica keeps a live log as long after its last output. Replies
-    /// for retried requests are kept as long, but between two minutes and a day.
+    /// How long [ended jobs](../explanation/life-cycles.md#ended-jobs) are kept; the leader's value
+    /// counts. Jobs with results are deleted only if you set it. A replica keeps a live log as long
+    /// after its last output. Replies for retried requests are kept as long, but between two
+    /// minutes and a day.
     #[structopt(long, name = "retention.age", value_name = "TIME", default_value = "90d")]
     pub retention_age: Age,
-    /// How many ended jobs are kept for each group, and how many tasks without a job. Jobs that
-    /// made a model don't count.
+    /// How many ended jobs are kept for each group, and how many tasks without a job. Those with
+    /// files count only if you set it, and separately. Jobs with a model or a checkpoint never do.
     #[structopt(long, name = "retention.max", value_name = "N", default_value = "10000")]
     pub retention_max: usize,
     /// How long older versions of [keys](etcd-api.md) are kept, unless there are too many; the

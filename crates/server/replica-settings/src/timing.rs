@@ -85,6 +85,8 @@ pub(crate) fn control(settings: &Settings, jitter_seed: u64) -> ControlConfig {
     ControlConfig {
         retention_ms: settings.retention_age.0,
         retention_max: settings.retention_max,
+        results_expire: origin!(settings.retention_age).is_given(),
+        results_count: origin!(settings.retention_max).is_given(),
         kv_history_ms: settings.kv_history.0,
         jitter_seed,
         ..preset

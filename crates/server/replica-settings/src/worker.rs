@@ -59,7 +59,9 @@ impl EmbeddedWorker {
             check_outside_the_data(&worker, &replica.data_dir)?;
         }
         let shim = std::env::current_exe().unwrap_or_default().with_file_name("workerd");
-        let config = WorkerConfig::from_settings(&worker, shim)?;
+        let mut config = WorkerConfig::from_settings(&worker, shim)?;
+        config.private_dirs.push(replica.data_dir.clone());
+        config.private_dirs.extend(replica.secrets_key_file.clone());
         // This replica comes first, because it answers even if the network is down.
         let members = replica.membership.members.iter().map(|row| row.client_address.clone());
         let others = members.filter(|address| *address != replica.client_addr);

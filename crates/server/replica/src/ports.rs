@@ -568,6 +568,8 @@ pub trait SnapshotDownload: Send {
 pub enum MemberVerb {
     /// Adds a replica as a learner. The leader promotes it once it has caught up.
     AddLearner,
+    /// Waits until a new replica has caught up, and has its copies of the artifacts.
+    Fill,
     /// Makes a member a voter, or adds a voter.
     AddVoter,
     /// Makes a voter a learner.

@@ -15,5 +15,6 @@ mod manifest;
 pub use archive::{Opened, open, pack};
 pub use error::BackupError;
 pub use manifest::{
-    ARTIFACTS, FileDigest, Kept, MANIFEST, Manifest, STATE, StateFile, artifact, is_backup,
+    ARTIFACTS, FORMAT_MAX, FileDigest, Kept, MANIFEST, Manifest, STATE, StateFile, artifact,
+    is_backup,
 };

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{BackupError, Result};
 
-const FORMAT: u64 = 1;
+/// The newest format that this release reads.
+pub const FORMAT_MAX: u64 = 2;
 pub const MANIFEST: &str = "manifest.json";
 pub const STATE: &str = "state";
 pub const ARTIFACTS: &str = "artifacts";
@@ -73,6 +74,7 @@ impl FileDigest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
+    /// Follows `cluster_version`, so an older release reads a backup from before an upgrade.
     format: u64,
     /// The release of raftgrid that made the backup.
     pub version: String,
@@ -94,7 +96,7 @@ impl Manifest {
     /// An empty manifest.
     pub fn made_now(unix_s: u64) -> Self {
         Self {
-            format: FORMAT,
+            format: 1,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             made_unix_s: unix_s,
             cluster_id: String::new(),
@@ -124,11 +126,17 @@ impl Manifest {
                 "a newer release, or another backup",
             )
         };
-        let manifest: Self =
+        // Another format may have other fields.
+        let json: serde_json::Value =
             serde_json::from_slice(&text).map_err(|error| unknown(error.to_string()))?;
-        if manifest.format != FORMAT {
-            return Err(unknown(format!("this release doesn't know format {}", manifest.format)));
+        if let Some(found) = json["format"].as_u64().filter(|it| !(1..=FORMAT_MAX).contains(it)) {
+            let cause = format!(
+                "the backup has format {found}, and this program reads formats 1 to {FORMAT_MAX}"
+            );
+            return Err(BackupError::new(cause, "a newer raftgrid"));
         }
+        let manifest: Self =
+            serde_json::from_value(json).map_err(|error| unknown(error.to_string()))?;
         match manifest
             .state
             .iter()
@@ -144,7 +152,8 @@ impl Manifest {
         for name in [STATE, ARTIFACTS] {
             File::open(folder.join(name))?.sync_all()?;
         }
-        raftgrid_os::durable::replace(&folder.join(MANIFEST), &serde_json::to_vec_pretty(self)?)
+        let written = Self { format: self.cluster_version.clamp(1, FORMAT_MAX), ..self.clone() };
+        raftgrid_os::durable::replace(&folder.join(MANIFEST), &serde_json::to_vec_pretty(&written)?)
     }
 
     /// Returns false for a backup of `controld`.

@@ -10,6 +10,12 @@ pub fn copies(voters: usize) -> usize {
     failures_survived(voters) + 1
 }
 
+/// Number of plain copies on so many replicas. Of two, each has one, so that either can continue
+/// alone after a recovery.
+pub fn copies_wanted(replicas: usize) -> usize {
+    copies(replicas).max(replicas.min(2))
+}
+
 /// Returns the replicas for the copies, best first: this replica, then the others, rotated by
 /// `salt` to spread the load. There are more than `copies`, so that an unresponsive replica can be
 /// skipped at once.

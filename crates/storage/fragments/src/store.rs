@@ -96,6 +96,14 @@ impl FragmentStore {
         Ok(writer)
     }
 
+    /// Stores a small artifact as a plain copy, durably.
+    pub fn put_copy(&self, artifact_id: u64, bytes: &[u8]) -> Result<(), FragmentError> {
+        let mut writer = self.create()?;
+        writer.write(bytes)?;
+        writer.finish(Some(bytes.len() as u64), None)?;
+        self.keep(writer, artifact_id, file_number(0, 0))
+    }
+
     /// Like `create`, but the file is in memory. It can be read, but not kept.
     pub fn create_in_memory(&self, total_bytes: u64) -> FragmentWriter {
         let file = MemoryFile::new(total_bytes.saturating_add(footer_bytes(total_bytes)));

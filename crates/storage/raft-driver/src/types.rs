@@ -189,7 +189,8 @@ pub struct Status {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembershipChange {
-    /// Adds `node` as a learner. The leader promotes it once it has caught up.
+    /// Adds `node` as a learner. The leader promotes it once it has caught up. A single voter
+    /// promotes only two learners together.
     AddLearner { node: NodeId },
     /// Adds `node` as a learner that this leader does not promote, because it will replace another
     /// voter. A later leader does not know this, and may promote it.

@@ -10,13 +10,14 @@
 use std::path::Path;
 
 use raftgrid_raft_driver::{
-    ConfState, EntryKind, Index, LogReader, LogStore, NodeId, SnapshotMeta, Term, pack::unpack,
+    ConfState, EntryKind, Index, LogReader, LogStore, NodeId, SnapshotMeta, Term,
 };
 use raftgrid_state_machine::{Rows, force_new_cluster::close_members, views};
 use raftgrid_store::{BootMode, Booted, Disk, Draft, Identity, Store, StoreError, next_base_index};
 
 use crate::base::{conf_with_voters, new_cluster_id};
-use crate::replay::apply_entry;
+use crate::migrate::{is_old, migrate_log};
+use crate::replay::{apply_entry, each_payloads};
 
 /// Settings of a recovery.
 #[derive(Clone, Copy, Debug)]
@@ -44,6 +45,8 @@ pub struct Recovered {
     pub committed: Index,
     /// Index and term of the end of the log. Entries that other replicas wrote after it are lost.
     pub last: (Index, Term),
+    /// The cluster's clock at the end of the log, in Unix milliseconds.
+    pub last_ms: u64,
     /// Number of uncommitted membership changes that are dropped.
     pub changes_dropped: usize,
     /// Index and term at which the new log starts.
@@ -56,6 +59,8 @@ pub struct Recovered {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommittedArtifact {
     pub id: u64,
+    /// Its first name, or else the one that it was stored under. May be empty.
+    pub name: String,
     /// Id of the erasure code, or 0 for plain copies.
     pub code_id: u32,
     /// Generation of the files.
@@ -92,7 +97,7 @@ pub fn recover<D: Disk>(disk: D, dir: &Path, recovery: Recovery) -> Result<Recov
     let committed = hard_state.commit.max(applied);
     let tail = tail(&booted, applied, last, committed)?;
     let mut draft = Draft::from_tables(&booted, &disk, dir)?;
-    replay(&booted, &mut draft, last)?;
+    let replayed = replay(&booted, &mut draft)?;
     let other_members = other_members(&draft, &tail.nodes, recovery.node_id)?;
     let only_member = conf == conf_with_voters(&[recovery.node_id]) && tail.changes_dropped == 0;
     let superseded = booted.is_superseded();
@@ -110,6 +115,7 @@ pub fn recover<D: Disk>(disk: D, dir: &Path, recovery: Recovery) -> Result<Recov
         closed: other_members,
         committed,
         last: (last, last_term),
+        last_ms: views::meta(&draft).map_err(|error| refused(&error.to_string()))?.cluster_time_ms,
         changes_dropped: tail.changes_dropped,
         base,
         artifacts: committed_artifacts(&draft)?,
@@ -118,15 +124,13 @@ pub fn recover<D: Disk>(disk: D, dir: &Path, recovery: Recovery) -> Result<Recov
         return Ok(done);
     }
     if !done.closed.is_empty() {
-        apply_entry(&mut draft, last + 1, &[close_members(&done.closed)])?;
+        apply_entry(&mut draft, replayed + 1, &[close_members(&done.closed)])?;
     }
     // Write the new id before the base. If the process stops in between, the replica is a member of
     // the old cluster that no other replica answers, and the recovery can be repeated.
     done.cluster_id = rename_cluster(&disk, dir, identity)?;
-    draft.install(
-        &mut booted,
-        SnapshotMeta { index: base.0, term: base.1, conf: conf_with_voters(&[recovery.node_id]) },
-    )?;
+    let conf = conf_with_voters(&[recovery.node_id]);
+    draft.install(&mut booted, SnapshotMeta { index: base.0, term: base.1, conf })?;
     if superseded {
         // The replica with the other directory belongs to the old cluster.
         booted.peer_stores.set(recovery.node_id, store_uuid)?;
@@ -212,6 +216,7 @@ fn committed_artifacts(rows: &dyn Rows) -> Result<Vec<CommittedArtifact>, StoreE
             let generation = row.generation;
             found.push(CommittedArtifact {
                 id,
+                name: row.names.first().map_or(&row.name, |it| &it.name).clone(),
                 code_id,
                 generation,
                 inputs: raftgrid_state_machine::lineage_inputs(row.get_lineage()).collect(),
@@ -226,21 +231,11 @@ fn committed_artifacts(rows: &dyn Rows) -> Result<Vec<CommittedArtifact>, StoreE
     Ok(found)
 }
 
-/// Applies the entries that the tables do not have yet.
-fn replay<D: Disk>(
-    booted: &Booted<D>,
-    draft: &mut Draft<D>,
-    last: Index,
-) -> Result<(), StoreError> {
-    let from = draft.applied().0;
-    booted.each_entry(from, last, |entry| {
-        if entry.kind != EntryKind::Normal {
-            return Ok(());
-        }
-        let payloads = unpack(&entry.data).map_err(|error| StoreError::Broken {
-            action: "read the log",
-            cause: error.to_string(),
-        })?;
-        apply_entry(draft, entry.index, &payloads)
-    })
+/// Applies the entries that the tables do not have yet. Returns the last index that it used.
+fn replay<D: Disk>(booted: &Booted<D>, draft: &mut Draft<D>) -> Result<Index, StoreError> {
+    if is_old(booted, draft.dir())? {
+        return migrate_log(booted, draft);
+    }
+    each_payloads(booted, |index, payloads| apply_entry(draft, index, payloads))?;
+    Ok(booted.log.reader().last_index())
 }

@@ -9,7 +9,6 @@ use std::path::Path;
 
 use raftgrid_base::BoxError;
 use raftgrid_raft_driver::{Index, NodeId, SnapshotMeta, Term};
-use raftgrid_state_machine::force_new_cluster::end_leases;
 use raftgrid_state_machine::{Change, Rows, RowsError, views};
 use raftgrid_store::limits::CHUNK_BYTES_MAX;
 use raftgrid_store::{
@@ -17,7 +16,8 @@ use raftgrid_store::{
 };
 
 use crate::base::conf_with_voters;
-use crate::replay::apply_entry;
+use crate::migrate::migrate_backup;
+use crate::replay::end_all_leases;
 
 pub struct RestoreFile<'a> {
     /// Plain file name.
@@ -91,14 +91,9 @@ pub fn restore<'f, D: Disk>(
             draft.applied()
         )));
     }
-    let mut applied = draft.applied().0;
-    let payloads =
-        end_leases(&draft, "the cluster was restored from a backup").map_err(rows_failed)?;
+    let applied = migrate_backup(&mut draft)?;
     let open_before = open_leases(&draft).map_err(rows_failed)?;
-    for payload in payloads {
-        applied += 1;
-        apply_entry(&mut draft, applied, &[payload])?;
-    }
+    let applied = end_all_leases(&mut draft, applied, "the cluster was restored from a backup")?;
     let changes = (plan.settle)(&draft).map_err(rows_failed)?;
     draft.write(&changes)?;
     let digest = views::digest(&draft).map_err(rows_failed)?;

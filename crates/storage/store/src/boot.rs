@@ -177,11 +177,13 @@ impl Store {
         may_create: impl FnOnce(Option<Uuid>) -> Result<(), BoxError>,
     ) -> Result<Booted<D>, StoreError> {
         let booted = Self::boot(disk, dir, mode, may_create)?;
+        let dir = dir.display().to_string();
+        let node = booted.identity.node_id;
+        if booted.peer_stores.is_fenced(node) {
+            return Err(StoreError::Fenced { dir, node });
+        }
         if booted.is_superseded() {
-            return Err(StoreError::Superseded {
-                dir: dir.display().to_string(),
-                node: booted.identity.node_id,
-            });
+            return Err(StoreError::Superseded { dir, node });
         }
         Ok(booted)
     }

@@ -58,12 +58,12 @@ pub enum StoreError {
          replica"
     )]
     Corrupt { dir: String, cause: String },
-    /// A newer version wrote the directory.
+    /// Another release wrote the directory.
     #[error(
-        "failed to open {dir}: its format {found} is newer than this program's {known}; start a \
-         newer raftgrid"
+        "failed to open {dir}: it has format {found}, and this program reads formats 1 to \
+         {known}; start a newer raftgrid"
     )]
-    NewerFormat {
+    UnknownFormat {
         dir: String,
         /// Format in the directory.
         found: u64,
@@ -91,6 +91,12 @@ pub enum StoreError {
          recover`"
     )]
     Superseded { dir: String, node: NodeId },
+    /// A recovery or a restore has continued the cluster without this replica.
+    #[error(
+        "replica {node} in {dir} is fenced: its cluster was recovered or restored without it; join \
+         as a new replica, with a line from `gridctl member invite`"
+    )]
+    Fenced { dir: String, node: NodeId },
     /// The node id, the cluster id or the list of bootstrap members is invalid.
     #[error(
         "failed to create a cluster: {cause}; correct the node id and the list of bootstrap members"
@@ -105,7 +111,7 @@ pub enum StoreError {
     /// The directory cannot become the start of a new cluster.
     #[error("failed to {action} {dir}: {cause}")]
     NewCluster {
-        /// "recover" or "restore into".
+        /// "recover", "migrate" or "restore into".
         action: &'static str,
         dir: String,
         /// Why not, and what to do.

@@ -10,8 +10,11 @@ use crate::disk::Disk;
 use crate::error::StoreError;
 use crate::layout::Layout;
 
-/// The format of the directory.
-const FORMAT: u64 = 1;
+/// The format of a new directory. It stays until its owner stores something newer, so that an
+/// older release can still open the directory.
+const FIRST_FORMAT: u64 = 1;
+/// The newest format that this release opens.
+pub const FORMAT_MAX: u64 = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
@@ -27,6 +30,12 @@ pub struct Identity {
     pub bootstrap_id: Option<String>,
 }
 
+/// Returns the id of the first cluster in a line of recoveries and restores. Each of them appends
+/// `+` and a random number to that id.
+pub fn origin_of(cluster_id: &str) -> &str {
+    cluster_id.split_once('+').map_or(cluster_id, |(origin, _)| origin)
+}
+
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Stored {
@@ -40,6 +49,13 @@ struct Stored {
 
 /// Returns the identity of a directory, or `None` if it has none yet.
 pub(crate) fn read<D: Disk>(disk: &D, layout: &Layout) -> Result<Option<Identity>, StoreError> {
+    Ok(read_with_format(disk, layout)?.map(|(identity, _)| identity))
+}
+
+fn read_with_format<D: Disk>(
+    disk: &D,
+    layout: &Layout,
+) -> Result<Option<(Identity, u64)>, StoreError> {
     let Some(bytes) = disk.read(&layout.identity())? else {
         return Ok(None);
     };
@@ -50,18 +66,18 @@ pub(crate) fn read<D: Disk>(disk: &D, layout: &Layout) -> Result<Option<Identity
     let format = serde_json::from_slice::<serde_json::Value>(&bytes)
         .map_err(|error| corrupt(error.to_string()))?;
     match format.get("format").and_then(serde_json::Value::as_u64) {
-        Some(found) if found > FORMAT => {
-            return Err(StoreError::NewerFormat { dir: layout.show(), found, known: FORMAT });
+        Some(FIRST_FORMAT..=FORMAT_MAX) => {}
+        Some(found) => {
+            return Err(StoreError::UnknownFormat { dir: layout.show(), found, known: FORMAT_MAX });
         }
-        Some(FORMAT) => {}
-        Some(_) | None => return Err(corrupt("unknown format".into())),
+        None => return Err(corrupt("it names no format".into())),
     }
     let stored: Stored =
         serde_json::from_slice(&bytes).map_err(|error| corrupt(error.to_string()))?;
     let store_uuid =
         Uuid::parse_str(&stored.store_uuid).map_err(|error| corrupt(error.to_string()))?;
-    let Stored { cluster_id, node_id, bootstrap_id, .. } = stored;
-    Ok(Some(Identity { cluster_id, node_id, store_uuid, bootstrap_id }))
+    let Stored { format, cluster_id, node_id, bootstrap_id, .. } = stored;
+    Ok(Some((Identity { cluster_id, node_id, store_uuid, bootstrap_id }, format)))
 }
 
 /// Creates an identity and writes it, durably.
@@ -78,14 +94,38 @@ pub(crate) fn create<D: Disk>(
     Ok(identity)
 }
 
-/// Writes an identity, durably. The file gets its name only when it is complete.
+/// Writes an identity, durably. The directory keeps its format.
 pub(crate) fn write<D: Disk>(
     disk: &D,
     layout: &Layout,
     identity: &Identity,
 ) -> Result<(), StoreError> {
+    let format = read_with_format(disk, layout)?.map_or(FIRST_FORMAT, |(_, format)| format);
+    write_with_format(disk, layout, identity, format)
+}
+
+/// Raises the format of a directory, durably.
+pub(crate) fn raise_format<D: Disk>(
+    disk: &D,
+    layout: &Layout,
+    format: u64,
+) -> Result<(), StoreError> {
+    let format = format.min(FORMAT_MAX);
+    match read_with_format(disk, layout)? {
+        Some((identity, old)) if old < format => write_with_format(disk, layout, &identity, format),
+        _ => Ok(()),
+    }
+}
+
+/// The file gets its name only when it is complete.
+fn write_with_format<D: Disk>(
+    disk: &D,
+    layout: &Layout,
+    identity: &Identity,
+    format: u64,
+) -> Result<(), StoreError> {
     let stored = Stored {
-        format: FORMAT,
+        format,
         cluster_id: identity.cluster_id.clone(),
         node_id: identity.node_id,
         store_uuid: identity.store_uuid.to_string(),

@@ -39,7 +39,7 @@ pub use disk::{Disk, DiskError, DiskErrorKind, DiskResult};
 pub use disk_space::{DiskSpace, DiskSpaceMonitor};
 pub use draft::Draft;
 pub use error::{LOST_LOG, StoreError};
-pub use identity::Identity;
+pub use identity::{FORMAT_MAX, Identity, origin_of};
 pub use layout::is_plain_name;
 pub use log::{LogReaderImpl, RaftLog, SyncerImpl};
 pub use peer_stores::{PeerStoreStatus, PeerStores};

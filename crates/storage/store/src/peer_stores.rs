@@ -18,6 +18,9 @@ use crate::error::StoreError;
 use crate::layout::Layout;
 use crate::limits::MEMBERS_MAX;
 
+/// Stands in place of the own store of a fenced replica. It is no random UUID.
+const FENCED: [u8; 16] = [0xff; 16];
+
 /// Newest format of the file that this program knows.
 const FORMAT: u64 = 1;
 
@@ -98,6 +101,16 @@ impl<D: Disk> PeerStores<D> {
         self.write(&next)?;
         self.stores.lock().insert(node, Uuid::from_bytes(store_uuid));
         Ok(())
+    }
+
+    /// Records durably that the cluster has continued without the replica `own`. Its directory can
+    /// then only be recovered.
+    pub fn fence(&self, own: NodeId) -> Result<(), StoreError> {
+        self.set(own, FENCED)
+    }
+
+    pub(crate) fn is_fenced(&self, own: NodeId) -> bool {
+        self.store_of(own) == Some(FENCED)
     }
 
     /// Returns whether `store_uuid` belongs to `node`. An unknown node is recorded first. If the

@@ -62,6 +62,12 @@ impl<D: Disk> StateTables<D> {
         Ok(Self { current, db, applied_state, unflushed_bytes: 0, unflushed_changes: 0 })
     }
 
+    /// Makes releases that don't know `format` refuse the directory. Call it before the tables get
+    /// rows of that format.
+    pub fn raise_format(&self, format: u64) -> Result<(), StoreError> {
+        crate::identity::raise_format(&self.current.disk, &self.current.layout, format)
+    }
+
     /// Returns the applied index and term. They are 0 on a joiner without a snapshot.
     pub fn applied(&self) -> (Index, Term) {
         self.applied_state.applied

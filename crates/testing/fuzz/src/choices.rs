@@ -3,6 +3,9 @@
 
 use arbitrary::{Arbitrary, Unstructured};
 
+/// What begins a further level in JSON, TOML or protobuf.
+const OPENERS: [&[u8]; 4] = [b"[", b"{\"a\":", b"{a.a=", b"\x7b"];
+
 pub struct Choices<'a>(Unstructured<'a>);
 
 impl<'a> Choices<'a> {
@@ -68,15 +71,16 @@ impl<'a> Choices<'a> {
         }
     }
 
-    /// Sometimes changes, inserts or removes bytes.
+    /// Sometimes changes, inserts or removes bytes, or nests them deeply.
     pub(crate) fn damage(&mut self, bytes: &mut Vec<u8>) {
         while self.one_in(4) {
             let at = self.below(bytes.len() + 1);
-            let new = match self.below(4) {
+            let new = match self.below(5) {
                 0 => self.bytes(1),
                 1 => self.number().to_le_bytes().to_vec(),
                 2 => self.number().to_string().into_bytes(),
-                _ => self.short_bytes(),
+                3 => self.short_bytes(),
+                _ => self.pick(&OPENERS).repeat(1 << self.below(13)),
             };
             let removed = self.pick(&[new.len(), new.len(), 0, 1, bytes.len()]);
             bytes.splice(at..bytes.len().min(at + removed), new);

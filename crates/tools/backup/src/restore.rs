@@ -14,7 +14,7 @@ use raftgrid_fragments::{FragmentStore, placement};
 use raftgrid_proto::v1::{ArtifactRow, MemberRow};
 use raftgrid_recovery::{Restoration, RestoreFile, Restored, new_cluster_id, restore};
 use raftgrid_state_machine::{CLUSTER_VERSION, force_new_cluster};
-use raftgrid_store::{Disk, StoreError};
+use raftgrid_store::{Disk, StoreError, origin_of};
 use raftgrid_store_rocks::RocksDisk;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::{Output, Progress};
@@ -32,6 +32,9 @@ pub struct NewCluster<'a> {
     pub members: &'a [MemberRow],
     /// Gets a directory `controld-ID` for each member.
     pub into: &'a Path,
+    /// Whether its id shows that it continues the backup's cluster, whatever its name and members.
+    /// A replica of that cluster ends when it meets one of these.
+    pub continues: bool,
 }
 
 /// The result of a restore.
@@ -64,7 +67,11 @@ impl NewCluster<'_> {
         fs::create_dir_all(self.into).map_err(|error| failed(self.into, error))?;
         let opened = raftgrid_backup_files::open(backup, identities, self.into).map_err(failure)?;
         let manifest = checked_manifest(output, opened.folder())?;
-        let shared = BootstrapMembers::new(self.name, self.members, opened.folder(), &manifest);
+        let origin = match self.continues {
+            true => origin_of(&manifest.cluster_id).to_owned(),
+            false => bootstrap::cluster_id(self.name, &ids(self.members)),
+        };
+        let shared = BootstrapMembers::new(origin, self.members, opened.folder(), &manifest);
         let make =
             |(id, dir): (&u64, &PathBuf)| shared.make(*id, dir).map_err(|error| failed(dir, error));
         let mut states =
@@ -120,7 +127,7 @@ pub(crate) fn rehearse(folder: &Path, manifest: &Manifest, into: &Path) -> Resul
             "more space in TMPDIR, or another backup",
         )
     };
-    BootstrapMembers::new("rehearsal", &members, folder, manifest)
+    BootstrapMembers::new("rehearsal".to_owned(), &members, folder, manifest)
         .make(1, &directory(into, 1))
         .map(drop)
         .map_err(failed)
@@ -131,6 +138,10 @@ fn failed(path: &Path, cause: impl Display) -> Failure {
         format!("failed to restore into {}: {cause}", path.display()),
         "an empty --into with enough space, or another backup",
     )
+}
+
+fn ids(members: &[MemberRow]) -> Vec<u64> {
+    members.iter().map(|row| row.node_id).collect()
 }
 
 fn directory(into: &Path, node: u64) -> PathBuf {
@@ -149,9 +160,13 @@ struct BootstrapMembers<'a> {
 }
 
 impl<'a> BootstrapMembers<'a> {
-    fn new(name: &str, members: &'a [MemberRow], folder: &'a Path, manifest: &'a Manifest) -> Self {
-        let ids: Vec<u64> = members.iter().map(|row| row.node_id).collect();
-        let bootstrap_id = bootstrap::cluster_id(name, &ids);
+    fn new(
+        bootstrap_id: String,
+        members: &'a [MemberRow],
+        folder: &'a Path,
+        manifest: &'a Manifest,
+    ) -> Self {
+        let ids = ids(members);
         let cluster_id = new_cluster_id(&bootstrap_id, RocksDisk::new().nonce());
         Self { cluster_id, bootstrap_id, members, ids, unix_s: now_unix_s(), folder, manifest }
     }
@@ -215,4 +230,15 @@ fn put(store: &FragmentStore, folder: &Path, kept: &Kept) -> std::result::Result
         return Err(format!("{} changed while it was read", path.display()).into());
     }
     Ok(store.keep(writer, kept.artifact, COPY)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_cluster_version_is_a_format_of_directories_and_backups() {
+        let formats = [raftgrid_store::FORMAT_MAX, raftgrid_backup_files::FORMAT_MAX];
+        assert_eq!(formats, [CLUSTER_VERSION; 2]);
+    }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use age::Identity;
 use raftgrid_backup_files::{MANIFEST, Manifest, STATE};
 use raftgrid_base::hex;
-use raftgrid_state_machine::{Rows, RowsError, check_invariants, views};
+use raftgrid_state_machine::{Rows, RowsError, check_invariants, migration, views};
 use raftgrid_store::StateRows;
 use raftgrid_store_rocks::RocksDisk;
 use raftgrid_terminal::failure::{Failure, Result};
@@ -47,15 +47,19 @@ fn check(output: Output, folder: &Path, work: &Path) -> Result<Manifest> {
 /// Compares the state with its invariants and with the manifest. One invariant computes the digest
 /// again from all rows.
 fn problems(rows: &dyn Rows, manifest: &Manifest) -> std::result::Result<Vec<String>, RowsError> {
+    // The migration checks the invariants of its result.
+    let is_old = migration::is_old_state(rows)?;
+    let violations = if is_old { Vec::new() } else { check_invariants(rows)? };
     let mut found: Vec<String> =
-        check_invariants(rows)?.iter().map(|line| format!("invariant {line}")).collect();
+        violations.iter().map(|line| format!("invariant {line}")).collect();
     if hex::encode(&views::digest(rows)?) != manifest.state_digest {
         found.push(format!("its digest differs from {MANIFEST}"));
     }
     let kept: BTreeSet<(u64, String)> =
         manifest.artifacts.iter().map(|it| (it.artifact, it.digest.hex().to_owned())).collect();
     for row in committed_artifacts(rows)? {
-        if !kept.contains(&(row.artifact_id, hex::encode(row.file_digest()))) {
+        let is_inline = is_old && row.placement.is_empty();
+        if !is_inline && !kept.contains(&(row.artifact_id, hex::encode(row.file_digest()))) {
             found.push(format!("artifact {} is missing or has another digest", row.artifact_id));
         }
     }

@@ -152,6 +152,8 @@ pub fn lay_out(directory: &Path, plan: &ClusterSpec) -> Result<DevState> {
         let mut arguments =
             spec::worker_arguments(directory, &name, &state.endpoints(), plan.slots, PRESET);
         arguments.extend(["--python".to_owned(), plan.python.display().to_string()]);
+        // Its tasks are those of the user who has started it.
+        arguments.extend(["--pass-env".to_owned(), "*".to_owned()]);
         let log = directory.join(format!("{name}.log"));
         state.nodes.push(Node {
             name,

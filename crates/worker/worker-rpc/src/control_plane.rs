@@ -247,6 +247,13 @@ impl ControlPlane for GrpcControlPlane {
             .into_vec())
     }
 
+    fn find_owners(
+        &self,
+        request: &FindOwnersRequest,
+    ) -> Result<FindOwnersResponse, ControlPlaneError> {
+        self.own_calls().call(&FIND_OWNERS, request, ATTEMPT_EXTRA).map_err(control_plane_error)
+    }
+
     fn put_log(&self, bytes: Vec<u8>) -> Result<String, ControlPlaneError> {
         let upload = Upload { name: String::new(), kind: "log".to_owned(), ..Upload::default() };
         let mut source = std::io::Cursor::new(bytes);
@@ -347,7 +354,7 @@ impl ControlPlane for GrpcControlPlane {
     ) -> Result<String, ControlPlaneError> {
         let upload = Upload {
             name: name.to_owned(),
-            kind: "output".to_owned(),
+            kind: raftgrid_proto::outputs::OUTPUT_KIND.to_owned(),
             versioned: true,
             keep: 1,
             ..Upload::default()

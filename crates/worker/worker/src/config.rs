@@ -82,6 +82,10 @@ pub struct WorkerConfig {
     pub requires_privacy: bool,
     /// Credentials in this worker's environment that tasks inherit, although others don't.
     pub pass_env: Vec<String>,
+    /// The principal of the machine's user. `None`: tasks aren't confined.
+    pub owner: Option<String>,
+    /// Folders beside `dir` that confined tasks don't see.
+    pub private_dirs: Vec<PathBuf>,
     /// Folder of the jobs' virtual environments, which all workers of a machine may share. `None`
     /// means a folder below `dir`.
     pub venvs: Option<PathBuf>,
@@ -132,6 +136,8 @@ impl WorkerConfig {
             accepted_code: None,
             requires_privacy: false,
             pass_env: Vec::new(),
+            owner: None,
+            private_dirs: Vec::new(),
             venvs: None,
             checkpoint_dir: "/var/tmp".into(),
             task_user: None,

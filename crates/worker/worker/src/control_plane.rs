@@ -149,6 +149,13 @@ pub trait ControlPlane: Send + Sync {
     fn put_log(&self, _bytes: Vec<u8>) -> Result<String, ControlPlaneError> {
         Err(ControlPlaneError::Unimplemented("this control plane does not store logs".to_owned()))
     }
+    /// Says which of the jobs and tasks that have left files on this node still exist.
+    fn find_owners(
+        &self,
+        _request: &FindOwnersRequest,
+    ) -> Result<FindOwnersResponse, ControlPlaneError> {
+        Err(ControlPlaneError::Unimplemented("this control plane deletes no jobs".to_owned()))
+    }
     /// Returns a job. Trainers get settings from it.
     fn job(&self, job_id: &str) -> Result<Job, ControlPlaneError>;
     /// Makes one attempt. It waits up to `wait_ms` for an assignment (round, shard).

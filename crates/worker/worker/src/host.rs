@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 use raftgrid_os::clock::unix_ms;
 use raftgrid_proto::exit_code;
 use raftgrid_proto::groups::group_of;
-use raftgrid_proto::v1::Task;
+use raftgrid_proto::node_labels::{ONLY_BECAUSE, ONLY_FOR};
+use raftgrid_proto::v1::{Label, Task};
 use rustix::fs::{FlockOperation, flock};
 use slog::{Logger, info, warn};
 
@@ -23,11 +24,12 @@ use crate::executor::{Exit, Input, LeaseId, StopReason, StopSignal};
 use crate::files::bundle::Bundles;
 use crate::files::home::Home;
 use crate::files::inputs::Inputs;
+use crate::files::left_files::LeftFiles;
 use crate::files::logs::LogShipper;
 use crate::files::venvs::Venvs;
 use crate::files::{disk, folders};
 use crate::generation;
-use crate::limits::CLEANUP_EVERY_MS;
+use crate::limits::{CLEANUP_EVERY_MS, FIND_OWNERS_EVERY_MS, LABEL_VALUE_CHARS};
 use crate::machine::gpu_pool::GpuPool;
 use crate::machine::group_users::GroupUsers;
 use crate::machine::task_user;
@@ -36,6 +38,7 @@ use crate::process::control::Control;
 use crate::process::orphans;
 use crate::process::reaper::Reaper;
 use crate::process::task_data::SetupError;
+use crate::sandbox::{self, Method, NoMethod};
 use crate::shared::Shared;
 use crate::table::TaskTable;
 
@@ -67,18 +70,36 @@ pub enum HostError {
 /// Starts the thread that frees the disk. Deleting a folder with a million files must not delay the
 /// executor, which renews the leases of all tasks. The thread ends with the host and its attempts.
 fn start_cleanup(shared: Weak<Shared>) -> std::io::Result<()> {
-    let clean = move || {
-        while shared.upgrade().inspect(|shared| shared.free_space(0, None)).is_some() {
-            std::thread::sleep(Duration::from_millis(CLEANUP_EVERY_MS));
+    let asker = shared.clone();
+    repeat("cleanup", CLEANUP_EVERY_MS, move || shared.upgrade().map(|it| it.free_space(0, None)))?;
+    // A call can take long, and the disk must not fill up in that time.
+    repeat("left-files", FIND_OWNERS_EVERY_MS, move || {
+        let shared = asker.upgrade()?;
+        shared.left_files.remove_orphans(&*shared.control_plane, &shared.config.node_id);
+        Some(())
+    })
+}
+
+/// Runs `step` on a thread of its own, until it returns `None`.
+fn repeat(
+    name: &str,
+    pause_ms: u64,
+    step: impl Fn() -> Option<()> + Send + 'static,
+) -> std::io::Result<()> {
+    let run = move || {
+        while step().is_some() {
+            std::thread::sleep(Duration::from_millis(pause_ms));
         }
     };
-    std::thread::Builder::new().name("cleanup".to_owned()).spawn(clean).map(drop)
+    std::thread::Builder::new().name(name.to_owned()).spawn(run).map(drop)
 }
 
 /// Exclusive use of a worker's directory. No other worker uses it, and all processes of earlier
 /// workers are dead.
 pub struct WorkerDir {
     path: PathBuf,
+    /// As in `Shared`.
+    sandbox: Option<Result<Method, NoMethod>>,
     /// Increases with each worker that uses the directory.
     generation: u64,
     /// Locked while the directory is in use.
@@ -112,7 +133,29 @@ impl WorkerDir {
         }
         disk::remove_ended(&path.join("tasks"), 0, &|_| false);
         let generation = generation::next(&path.join("generation"), unix_ms()).map_err(failed)?;
-        Ok(Self { path, generation, _lock: lock })
+        Ok(Self { path, generation, sandbox: None, _lock: lock })
+    }
+
+    /// Finds out how to keep tasks from this directory. If nothing does, the node gets labels that
+    /// reserve it for its owner.
+    pub(crate) fn choose_sandbox(&mut self, config: &mut WorkerConfig, logger: &Logger) {
+        // A user of their own keeps tasks from all that belongs to the worker's user.
+        let Some(owner) = config.owner.clone().filter(|_| config.task_user.is_none()) else {
+            return;
+        };
+        match self.sandbox.insert(sandbox::find_method(&config.shim, &self.path)) {
+            Ok(method) => info!(logger, "tasks are confined"; "method" => ?method),
+            Err(why) => {
+                warn!(logger, "this node runs only the tasks of {owner}: {why}");
+                let why = why.to_string().chars().take(LABEL_VALUE_CHARS).collect();
+                let label = |(key, value): (&str, String)| Label {
+                    key: key.to_owned(),
+                    value,
+                    ..Label::default()
+                };
+                config.labels.extend([(ONLY_FOR, owner), (ONLY_BECAUSE, why)].map(label));
+            }
+        }
     }
 
     /// The generation of this worker: greater than that of every earlier worker in this directory.
@@ -165,7 +208,7 @@ impl ProcessHost {
             reset_permissions(&tasks_folder, &entrances).map_err(failed)?;
             users =
                 Some(GroupUsers::new(user.clone(), dir.join("users"), entrances).map_err(failed)?);
-        } else if rustix::process::geteuid().is_root() {
+        } else if rustix::process::geteuid().is_root() && dir.sandbox.is_none() {
             warn!(
                 logger,
                 "tasks run as root and can do anything on this machine; \
@@ -180,6 +223,9 @@ impl ProcessHost {
             caches_folder,
             running: Mutex::default(),
             exits,
+            sandbox: dir.sandbox.clone(),
+            left_files: LeftFiles::open(dir.join("kept")).map_err(failed)?,
+            venvs_folder: venvs.clone(),
             venvs: Venvs::new(venvs, config.python.clone()),
             logger: logger.clone(),
             cgroups: OnceLock::new(),
@@ -307,5 +353,7 @@ impl Drop for ProcessHost {
         for control in self.running.values() {
             control.stop(StopSignal::Kill);
         }
+        // This machine may get no worker again, as after a batch job.
+        self.shared.left_files.remove_workspaces();
     }
 }

@@ -47,6 +47,7 @@ pub mod parallel;
 pub mod process;
 mod random;
 pub mod runtime;
+pub mod sandbox;
 pub mod settings;
 mod shared;
 pub mod states;

@@ -124,9 +124,17 @@ pub const SIGNAL_DELAY_MS: u64 = 1_500;
 pub const OUTPUT_BACKOFF: Backoff = Backoff { first_ms: 50, max_ms: 15_000 };
 /// How long the outputs of a program that failed are tried, in milliseconds.
 pub const FAILED_OUTPUT_MS: u64 = 300_000;
-/// Entries of a task's folder that are searched for files that it loses.
-pub const LEFTOVERS_SEEN_MAX: usize = 20_000;
-/// Such files that its log names.
+/// Bytes of undeclared files that an attempt stores in the cluster if it has succeeded.
+pub const UNDECLARED_BYTES_MAX: u64 = 1 << 30;
+/// The same if it hasn't. The next attempt waits for the upload.
+pub const UNDECLARED_AFTER_FAILURE_BYTES_MAX: u64 = 64 << 20;
+/// Artifacts for such files. More of them become one tar file.
+pub const UNDECLARED_ARTIFACTS_MAX: usize = 32;
+/// How often a worker asks whether the jobs that have left files on it exist, in milliseconds.
+pub const FIND_OWNERS_EVERY_MS: u64 = 3_000;
+/// Characters in a label that the worker gives itself.
+pub const LABEL_VALUE_CHARS: usize = 250;
+/// Undeclared files that a line of the log names.
 pub const LEFTOVERS_NAMED_MAX: usize = 5;
 /// Longest TMPDIR, in bytes. Python adds 32 for a socket, and the kernel allows 107.
 pub const TMPDIR_BYTES_MAX: usize = 60;

@@ -67,7 +67,7 @@ impl Worker {
     /// RAFTGRID_TASK_API.
     pub fn start(
         mut config: WorkerConfig,
-        dir: WorkerDir,
+        mut dir: WorkerDir,
         task_api_address: String,
         control_plane: Arc<dyn ControlPlane>,
         table: Arc<TaskTable>,
@@ -78,6 +78,7 @@ impl Worker {
             .map_err(|cause| HostError::Io { dir: config.dir.clone(), cause })?;
         let logger = logger.new(o!("node_id" => config.node_id.clone()));
         let (exits_in, exits) = unbounded();
+        dir.choose_sandbox(&mut config, &logger);
         let generation = dir.generation();
         let host = ProcessHost::new(
             config.clone(),
@@ -517,6 +518,7 @@ fn call(order: CallOrder, control_plane: &dyn ControlPlane, logger: &Logger) -> 
             request.set_result_data(report.result_data);
             request.set_infrastructure(report.node_failed);
             request.set_log_artifact(report.log_artifact);
+            request.set_kept_folder(report.kept_folder);
             request.set_output_artifacts(report.output_artifacts.into());
             reach(Point::ResultBeforeReport);
             let answer = control_plane.report(&request, timeout).map(|_| ());

@@ -105,7 +105,15 @@ pub struct WorkerSettings {
     /// another one. Needs root. Default: the worker's user.
     #[structopt(long, value_name = "USER")]
     pub task_user: Option<String>,
-    /// [Credentials](workerd.md#environment-of-a-task) that tasks inherit, separated by commas.
+    /// User of the cluster who owns this machine, such as `shared/ada`. With it, tasks are
+    /// [confined](workerd.md#confined-tasks). Default: they aren't.
+    #[structopt(long, value_name = "PRINCIPAL")]
+    pub owner: Option<String>,
+    /// Further folders that confined tasks don't see, separated by commas.
+    #[structopt(long, value_name = "DIRS")]
+    pub private_dirs: Vec<PathBuf>,
+    /// Further [variables](workerd.md#environment-of-a-task) that tasks inherit, separated by
+    /// commas, such as `HF_TOKEN,LAB_*`.
     #[structopt(long, value_name = "NAMES")]
     pub pass_env: Vec<String>,
     /// Time between SIGTERM and SIGKILL of a task. Default: `3s` with preset `local`, else `15s`.
@@ -190,6 +198,8 @@ impl WorkerConfig {
             venvs: settings.venvs.clone(),
             checkpoint_dir: settings.checkpoint_dir.clone(),
             task_user: task_user.map_err(|why| origin!(settings.task_user).invalid(why))?,
+            owner: settings.owner.clone(),
+            private_dirs: settings.private_dirs.clone(),
             pass_env: settings.pass_env.clone(),
             stop_grace_ms: settings.stop_grace.map_or(stop_grace_ms, |Millis(ms)| ms),
             labels: settings.labels.clone(),

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use crossbeam::channel::Sender;
 use parking_lot::Mutex;
 use raftgrid_base::hex;
+use raftgrid_proto::exit_code;
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::{Limits, Task};
 use sha2::{Digest, Sha256};
@@ -20,6 +21,7 @@ use crate::files::bundle::Bundles;
 use crate::files::disk;
 use crate::files::home::Home;
 use crate::files::inputs::Inputs;
+use crate::files::left_files::LeftFiles;
 use crate::files::logs::LogShipper;
 use crate::files::venvs::Venvs;
 use crate::files::workspace;
@@ -29,6 +31,8 @@ use crate::machine::group_users::GroupUsers;
 use crate::machine::task_user::TaskUser;
 use crate::process::environment::{Variables, activate, inherited};
 use crate::process::task_data::{SetupError, os_error};
+use crate::sandbox::plan::Plan;
+use crate::sandbox::{Method, NoMethod};
 use crate::table::TaskTable;
 
 pub(crate) struct Shared {
@@ -50,6 +54,10 @@ pub(crate) struct Shared {
     pub(crate) cgroups: OnceLock<Option<Cgroups>>,
     /// `None` if tasks have the worker's user.
     pub(crate) users: Option<GroupUsers>,
+    /// How tasks are confined, or why they can't be. `None` if they needn't be.
+    pub(crate) sandbox: Option<Result<Method, NoMethod>>,
+    pub(crate) left_files: LeftFiles,
+    pub(crate) venvs_folder: PathBuf,
     pub(crate) tasks_folder: PathBuf,
     pub(crate) homes_folder: PathBuf,
     pub(crate) caches_folder: PathBuf,
@@ -86,6 +94,9 @@ impl Shared {
                 "APPTAINER_CACHEDIR".to_owned(),
                 home.cache.join("apptainer").display().to_string(),
             );
+        }
+        if let Some(plan) = &home.plan {
+            plan.add_variables(&mut variables);
         }
         variables.insert("TMPDIR".to_owned(), home.tmpdir.display().to_string());
         activate(&mut variables, Path::new(&self.config.python));
@@ -132,6 +143,25 @@ impl Shared {
             } else {
                 fs::remove_file(&entry)
             };
+        }
+    }
+
+    /// Returns the confinement of a task, if it needs one. Returns the task to the scheduler if it
+    /// can't have it.
+    pub(crate) fn plan_of(&self, task: &Task, home: &Home) -> Result<Option<Plan>, SetupError> {
+        let owner = self.config.owner.as_deref().unwrap_or_default();
+        // A task without a principal comes from the admin of a replica's machine.
+        let is_guest = ![owner, ""].contains(&task.get_principal());
+        match &self.sandbox {
+            Some(Ok(method)) => Plan::new(&self.config, *method, is_guest, &home.folder)
+                .map(Some)
+                .map_err(os_error("make a home folder")),
+            Some(Err(why)) if is_guest => {
+                let node = &self.config.node_id;
+                let why = format!("node {node} runs only the tasks of {owner}: {why}");
+                Err(SetupError::new(exit_code::TRY_AGAIN, why))
+            }
+            Some(Err(_)) | None => Ok(None),
         }
     }
 

@@ -39,6 +39,7 @@ from ..errors import AccessDenied, RaftgridError, Unavailable
 from . import call_status, proxy
 from .access_file import Access, find_access
 from .batcher import Batcher
+from .suspects import Suspects
 from .tokens import Token
 
 T = TypeVar("T")
@@ -299,29 +300,28 @@ class Client:
         """Calls until a replica answers. The request must be safe to send twice. Raises Unavailable
         after the timeout, AccessDenied, LeaseLost, and grpc.RpcError for another error that a retry
         can't fix."""
-        return self._retry(
-            method,
-            lambda left_s: self.call_once(service, method, request, left_s),
-            timeout_s,
-            attempt_s,
-        )
+
+        def attempt(endpoint: str, left_s: float) -> Any:
+            return self._call_on(endpoint, service, method, request, left_s)
+
+        return self._retry(method, attempt, timeout_s, attempt_s)
 
     def call_any(self, service: Service, method: str, request: Any, timeout_s: float) -> Any:
         """Like `call`, for a linearizable read of a key, which any replica serves."""
         self._probe_if_due(request.key)
 
-        def attempt(left_s: float) -> Any:
-            return self._call_batched(self._next_reader(), service, method, request, left_s)
+        def attempt(endpoint: str, left_s: float) -> Any:
+            return self._call_batched(endpoint, service, method, request, left_s)
 
-        return self._retry(method, attempt, timeout_s, ATTEMPT_TIMEOUT_S)
+        return self._retry(method, attempt, timeout_s, ATTEMPT_TIMEOUT_S, self._next_reader)
 
     def call_leader(self, service: Service, method: str, request: Any, timeout_s: float) -> Any:
         """Like `call`, for a write of a key. Until a probe finds the leader, another replica
         forwards it."""
         self._probe_if_due(request.key)
 
-        def attempt(left_s: float) -> Any:
-            return self._call_batched(self.preferred, service, method, request, left_s)
+        def attempt(endpoint: str, left_s: float) -> Any:
+            return self._call_batched(endpoint, service, method, request, left_s)
 
         return self._retry(method, attempt, timeout_s, ATTEMPT_TIMEOUT_S)
 
@@ -331,8 +331,7 @@ class Client:
         """Like `call`, for streams. `run` gets the method of a replica and a timeout in seconds,
         and does one attempt."""
 
-        def attempt(left_s: float) -> T:
-            endpoint = self.preferred
+        def attempt(endpoint: str, left_s: float) -> T:
             try:
                 return run(getattr(self.stub(service, endpoint), method), left_s)
             except grpc.RpcError as error:
@@ -342,21 +341,30 @@ class Client:
         return self._retry(method, attempt, timeout_s, timeout_s)
 
     def _retry(
-        self, method: str, attempt: Callable[[float], T], timeout_s: float, attempt_s: float
+        self,
+        method: str,
+        attempt: Callable[[str, float], T],
+        timeout_s: float,
+        attempt_s: float,
+        choose: Optional[Callable[[], str]] = None,
     ) -> T:
-        """Repeats `attempt`, which gets its timeout in seconds."""
+        """Repeats `attempt`, which gets an endpoint and its timeout in seconds. The endpoint is
+        that of `choose`, or else the preferred one."""
         deadline = math.inf if self._waits else time.monotonic() + timeout_s
         failures = 0
         slept = 0
+        suspects = Suspects()
         while True:
             left_s = deadline - time.monotonic()
+            endpoint = suspects.required(failures) or (choose() if choose else self.preferred)
             try:
-                return attempt(max(0.001, min(left_s, attempt_s)))
+                return attempt(endpoint, max(0.001, min(left_s, attempt_s)))
             except grpc.RpcError as error:
                 self._raise_if_refused(method, error)
                 code = error.code()
                 if code not in _RETRIED_ELSEWHERE and code not in _RETRIED_LATER:
                     raise
+                suspects.note(endpoint, error)
                 failures += 1
                 has_tried_all = failures % len(self._endpoints) == 0
                 pauses = code in _RETRIED_LATER or has_tried_all

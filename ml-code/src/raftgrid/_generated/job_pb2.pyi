@@ -822,7 +822,7 @@ class LedgerRounds(_message.Message):
     def __init__(self, rounds: _Optional[_Iterable[_Union[LedgerRound, _Mapping]]] = ...) -> None: ...
 
 class LedgerRound(_message.Message):
-    __slots__ = ("round", "job_id", "job_created_at_ms", "model_blake3", "bundle_digest", "optimizer", "combine", "entries", "expected", "update_digest", "chain_hash")
+    __slots__ = ("round", "job_id", "job_created_at_ms", "model_blake3", "bundle_digest", "optimizer", "combine", "entries", "expected", "update_digest", "chain_hash", "is_migrated")
     ROUND_FIELD_NUMBER: _ClassVar[int]
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     JOB_CREATED_AT_MS_FIELD_NUMBER: _ClassVar[int]
@@ -834,6 +834,7 @@ class LedgerRound(_message.Message):
     EXPECTED_FIELD_NUMBER: _ClassVar[int]
     UPDATE_DIGEST_FIELD_NUMBER: _ClassVar[int]
     CHAIN_HASH_FIELD_NUMBER: _ClassVar[int]
+    IS_MIGRATED_FIELD_NUMBER: _ClassVar[int]
     round: int
     job_id: str
     job_created_at_ms: int
@@ -845,7 +846,8 @@ class LedgerRound(_message.Message):
     expected: int
     update_digest: bytes
     chain_hash: bytes
-    def __init__(self, round: _Optional[int] = ..., job_id: _Optional[str] = ..., job_created_at_ms: _Optional[int] = ..., model_blake3: _Optional[bytes] = ..., bundle_digest: _Optional[bytes] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[LedgerEntry, _Mapping]]] = ..., expected: _Optional[int] = ..., update_digest: _Optional[bytes] = ..., chain_hash: _Optional[bytes] = ...) -> None: ...
+    is_migrated: bool
+    def __init__(self, round: _Optional[int] = ..., job_id: _Optional[str] = ..., job_created_at_ms: _Optional[int] = ..., model_blake3: _Optional[bytes] = ..., bundle_digest: _Optional[bytes] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[LedgerEntry, _Mapping]]] = ..., expected: _Optional[int] = ..., update_digest: _Optional[bytes] = ..., chain_hash: _Optional[bytes] = ..., is_migrated: bool = ...) -> None: ...
 
 class LedgerEntry(_message.Message):
     __slots__ = ("shard", "node_id", "digest", "weight_bits", "rows", "loss", "norm", "batches")

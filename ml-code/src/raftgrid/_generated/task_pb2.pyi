@@ -393,7 +393,7 @@ class PollTaskResponse(_message.Message):
     def __init__(self, task: _Optional[_Union[_types_pb2.Task, _Mapping]] = ..., has_task: bool = ..., tasks: _Optional[_Iterable[_Union[_types_pb2.Task, _Mapping]]] = ...) -> None: ...
 
 class ReportTaskResultRequest(_message.Message):
-    __slots__ = ("task_id", "final_status", "result_data", "lease_epoch", "exit_code", "reason", "digest", "infrastructure", "log_artifact", "output_artifacts", "measurement")
+    __slots__ = ("task_id", "final_status", "result_data", "lease_epoch", "exit_code", "reason", "digest", "infrastructure", "log_artifact", "output_artifacts", "measurement", "kept_folder")
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     FINAL_STATUS_FIELD_NUMBER: _ClassVar[int]
     RESULT_DATA_FIELD_NUMBER: _ClassVar[int]
@@ -405,6 +405,7 @@ class ReportTaskResultRequest(_message.Message):
     LOG_ARTIFACT_FIELD_NUMBER: _ClassVar[int]
     OUTPUT_ARTIFACTS_FIELD_NUMBER: _ClassVar[int]
     MEASUREMENT_FIELD_NUMBER: _ClassVar[int]
+    KEPT_FOLDER_FIELD_NUMBER: _ClassVar[int]
     task_id: str
     final_status: _types_pb2.TaskStatus
     result_data: str
@@ -416,7 +417,34 @@ class ReportTaskResultRequest(_message.Message):
     log_artifact: str
     output_artifacts: _containers.RepeatedScalarFieldContainer[str]
     measurement: _types_pb2.Measurement
-    def __init__(self, task_id: _Optional[str] = ..., final_status: _Optional[_Union[_types_pb2.TaskStatus, str]] = ..., result_data: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., exit_code: _Optional[int] = ..., reason: _Optional[str] = ..., digest: _Optional[bytes] = ..., infrastructure: bool = ..., log_artifact: _Optional[str] = ..., output_artifacts: _Optional[_Iterable[str]] = ..., measurement: _Optional[_Union[_types_pb2.Measurement, _Mapping]] = ...) -> None: ...
+    kept_folder: str
+    def __init__(self, task_id: _Optional[str] = ..., final_status: _Optional[_Union[_types_pb2.TaskStatus, str]] = ..., result_data: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., exit_code: _Optional[int] = ..., reason: _Optional[str] = ..., digest: _Optional[bytes] = ..., infrastructure: bool = ..., log_artifact: _Optional[str] = ..., output_artifacts: _Optional[_Iterable[str]] = ..., measurement: _Optional[_Union[_types_pb2.Measurement, _Mapping]] = ..., kept_folder: _Optional[str] = ...) -> None: ...
+
+class FileOwner(_message.Message):
+    __slots__ = ("job_id", "task_id", "created_at")
+    JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    TASK_ID_FIELD_NUMBER: _ClassVar[int]
+    CREATED_AT_FIELD_NUMBER: _ClassVar[int]
+    job_id: str
+    task_id: str
+    created_at: int
+    def __init__(self, job_id: _Optional[str] = ..., task_id: _Optional[str] = ..., created_at: _Optional[int] = ...) -> None: ...
+
+class FindOwnersRequest(_message.Message):
+    __slots__ = ("node_id", "owners")
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    OWNERS_FIELD_NUMBER: _ClassVar[int]
+    node_id: str
+    owners: _containers.RepeatedCompositeFieldContainer[FileOwner]
+    def __init__(self, node_id: _Optional[str] = ..., owners: _Optional[_Iterable[_Union[FileOwner, _Mapping]]] = ...) -> None: ...
+
+class FindOwnersResponse(_message.Message):
+    __slots__ = ("exists", "cluster_id")
+    EXISTS_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    exists: _containers.RepeatedScalarFieldContainer[bool]
+    cluster_id: str
+    def __init__(self, exists: _Optional[_Iterable[bool]] = ..., cluster_id: _Optional[str] = ...) -> None: ...
 
 class ReportTaskResultResponse(_message.Message):
     __slots__ = ("acknowledged", "outcome")

@@ -342,7 +342,7 @@ class Limits(_message.Message):
     def __init__(self, memory_bytes: _Optional[int] = ..., processes: _Optional[int] = ..., cpu_milli: _Optional[int] = ...) -> None: ...
 
 class Task(_message.Message):
-    __slots__ = ("task_id", "task_type", "status", "assigned_node_id", "task_data", "created_at", "started_at", "completed_at", "result_data", "phase", "attempt", "lease_epoch", "failure_reason", "pending_reason", "spec", "job_id", "parent_task_id", "revision", "principal", "queue", "log_artifact", "gang_place", "array_index", "array_count", "parameters", "train", "pinned_inputs", "gpu_ids", "pins", "measurement")
+    __slots__ = ("task_id", "task_type", "status", "assigned_node_id", "task_data", "created_at", "started_at", "completed_at", "result_data", "phase", "attempt", "lease_epoch", "failure_reason", "pending_reason", "spec", "job_id", "parent_task_id", "revision", "principal", "queue", "log_artifact", "gang_place", "array_index", "array_count", "parameters", "train", "pinned_inputs", "gpu_ids", "pins", "measurement", "kept_files")
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     TASK_TYPE_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
@@ -373,6 +373,7 @@ class Task(_message.Message):
     GPU_IDS_FIELD_NUMBER: _ClassVar[int]
     PINS_FIELD_NUMBER: _ClassVar[int]
     MEASUREMENT_FIELD_NUMBER: _ClassVar[int]
+    KEPT_FILES_FIELD_NUMBER: _ClassVar[int]
     task_id: str
     task_type: str
     status: TaskStatus
@@ -403,7 +404,8 @@ class Task(_message.Message):
     gpu_ids: _containers.RepeatedScalarFieldContainer[str]
     pins: _containers.RepeatedCompositeFieldContainer[Label]
     measurement: Measurement
-    def __init__(self, task_id: _Optional[str] = ..., task_type: _Optional[str] = ..., status: _Optional[_Union[TaskStatus, str]] = ..., assigned_node_id: _Optional[str] = ..., task_data: _Optional[bytes] = ..., created_at: _Optional[int] = ..., started_at: _Optional[int] = ..., completed_at: _Optional[int] = ..., result_data: _Optional[str] = ..., phase: _Optional[_Union[Phase, str]] = ..., attempt: _Optional[int] = ..., lease_epoch: _Optional[int] = ..., failure_reason: _Optional[str] = ..., pending_reason: _Optional[str] = ..., spec: _Optional[_Union[TaskSpec, _Mapping]] = ..., job_id: _Optional[str] = ..., parent_task_id: _Optional[str] = ..., revision: _Optional[int] = ..., principal: _Optional[str] = ..., queue: _Optional[str] = ..., log_artifact: _Optional[str] = ..., gang_place: _Optional[_Union[GangPlace, _Mapping]] = ..., array_index: _Optional[int] = ..., array_count: _Optional[int] = ..., parameters: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., train: _Optional[bytes] = ..., pinned_inputs: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., gpu_ids: _Optional[_Iterable[str]] = ..., pins: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., measurement: _Optional[_Union[Measurement, _Mapping]] = ...) -> None: ...
+    kept_files: str
+    def __init__(self, task_id: _Optional[str] = ..., task_type: _Optional[str] = ..., status: _Optional[_Union[TaskStatus, str]] = ..., assigned_node_id: _Optional[str] = ..., task_data: _Optional[bytes] = ..., created_at: _Optional[int] = ..., started_at: _Optional[int] = ..., completed_at: _Optional[int] = ..., result_data: _Optional[str] = ..., phase: _Optional[_Union[Phase, str]] = ..., attempt: _Optional[int] = ..., lease_epoch: _Optional[int] = ..., failure_reason: _Optional[str] = ..., pending_reason: _Optional[str] = ..., spec: _Optional[_Union[TaskSpec, _Mapping]] = ..., job_id: _Optional[str] = ..., parent_task_id: _Optional[str] = ..., revision: _Optional[int] = ..., principal: _Optional[str] = ..., queue: _Optional[str] = ..., log_artifact: _Optional[str] = ..., gang_place: _Optional[_Union[GangPlace, _Mapping]] = ..., array_index: _Optional[int] = ..., array_count: _Optional[int] = ..., parameters: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., train: _Optional[bytes] = ..., pinned_inputs: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., gpu_ids: _Optional[_Iterable[str]] = ..., pins: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., measurement: _Optional[_Union[Measurement, _Mapping]] = ..., kept_files: _Optional[str] = ...) -> None: ...
 
 class Measurement(_message.Message):
     __slots__ = ("task_id", "epoch", "cpu_ms", "memory_bytes", "memory_peak_bytes", "gpu_samples", "gpu_percent", "gpu_mean_percent", "gpu_memory_bytes", "gpu_memory_peak_bytes")

@@ -195,3 +195,6 @@ EXECUTOR_EXCEPTIONS_MAX = 8
 
 DAG_TASKS_MAX = 1_024
 """Tasks of a dag. One command creates all of them."""
+
+FILE_OWNERS_PER_CALL_MAX = 256
+"""Jobs and tasks about which a worker asks in one call of FindOwners."""

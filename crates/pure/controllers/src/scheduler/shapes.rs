@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use protobuf::Message;
-use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::{Resources, Task, TaskRow, TaskSpec};
 
 use super::hosts::Search;
@@ -139,8 +138,8 @@ fn placement_task(row: &TaskRow) -> Task {
     };
     let mut placement_task =
         Task { task_type: task.task_type.clone(), queue: task.queue.clone(), ..Task::default() };
-    // The users of a group share their shapes.
-    placement_task.principal = format!("{}/", group_of(&task.principal));
+    // A node may run only the tasks of its owner.
+    placement_task.principal.clone_from(&task.principal);
     if needs_scoring || row.gang.is_some() {
         placement_task.job_id = task.job_id.clone();
     }

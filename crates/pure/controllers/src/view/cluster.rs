@@ -47,6 +47,7 @@ fn has_failures(row: &TaskRow) -> bool {
 pub(crate) struct View {
     /// From the last Meta row.
     pub(crate) cluster_time_ms: u64,
+    pub(crate) cluster_version: u64,
     /// Open tasks by sequence, without payload and result.
     pub(crate) tasks: BTreeMap<u64, TaskRow>,
     task_ids: BTreeMap<String, u64>,
@@ -226,6 +227,7 @@ impl View {
     fn apply_meta(&mut self, value: Option<&[u8]>) -> Result<Touched, RowsError> {
         if let Some(row) = decode::<MetaRow>(value)? {
             self.cluster_time_ms = self.cluster_time_ms.max(row.cluster_time_ms);
+            self.cluster_version = row.cluster_version;
         }
         Ok(Touched::Meta)
     }

@@ -7,16 +7,16 @@
 
 pub(crate) mod access;
 pub(crate) mod artifacts;
-mod cluster;
+pub(crate) mod cluster;
 pub(crate) mod jobs;
 mod kv;
-mod lookup;
+pub(crate) mod lookup;
 pub(crate) mod tasks;
 pub(crate) mod training;
 
 use raftgrid_proto::v1::Command_oneof_kind as Kind;
 
-use crate::error::Handled;
+use crate::error::{Fault, Handled};
 use crate::machine::Machine;
 
 pub(crate) use access::tokens::check_proof;
@@ -30,11 +30,6 @@ pub use kv::txn_check::{InvalidTxn, check_kv_txn};
 pub use tasks::task_results::report_digest;
 pub use training::hyperparameters::{InvalidTraining, check_training};
 pub use training::offers::{may_hold, may_offer};
-
-/// The newest cluster version that this binary knows. So far there is only one.
-///
-/// The feature `next-version` adds an artificial second one, so that tests can upgrade a cluster.
-pub const CLUSTER_VERSION: u64 = if cfg!(feature = "next-version") { 2 } else { 1 };
 
 /// Returns the cluster version that a command needs. Below it, this binary neither proposes nor
 /// forwards the command.
@@ -129,10 +124,9 @@ pub fn minimum_version(kind: &Kind) -> u64 {
     }
 }
 
-/// Runs one command. Then it releases the tasks that waited for a task that it ended, and starts
-/// and ends the train jobs that tasks stand for.
+/// Runs one command, and what follows from it.
 pub(crate) fn dispatch(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
-    access::groups::check_target(machine, kind)?;
+    access::owners::check(machine, kind)?;
     if let Kind::begin_artifact(upload) = kind
         && upload.job_id.is_empty()
     {
@@ -142,13 +136,20 @@ pub(crate) fn dispatch(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
         true => handle(machine, kind)?,
         false => access::group_quotas::enforce(machine, |machine| handle(machine, kind))?,
     };
+    settle(machine)?;
+    Ok(reply)
+}
+
+/// Releases the tasks that waited for a task that has ended, and starts and ends the train jobs
+/// that tasks stand for.
+pub(crate) fn settle(machine: &mut Machine<'_>) -> Result<(), Fault> {
     tasks::dependents::release_waiting(machine)?;
     while !machine.training_events.is_empty() {
         let event = machine.training_events.remove(0);
         jobs::trainings::handle(machine, event)?;
         tasks::dependents::release_waiting(machine)?;
     }
-    Ok(reply)
+    Ok(())
 }
 
 #[expect(clippy::too_many_lines, reason = "one line for each command")]

@@ -35,19 +35,21 @@ fn add_table<R: Counted + Message>(
     })
 }
 
-/// Invariant 22: what is counted for a group is the sum of what its rows use.
-pub(super) fn check_usage(
-    rows: &dyn Rows,
-    tasks: &[TaskRow],
-    violations: &mut Vec<String>,
-) -> Result<(), RowsError> {
+/// Adds up what the rows of each group use.
+pub(crate) fn group_usage(rows: &dyn Rows) -> Result<Sums, RowsError> {
     let mut sums = Sums::new();
-    tasks.iter().for_each(|row| add(&mut sums, row));
+    add_table::<TaskRow>(&mut sums, rows, Table::Task)?;
     add_table::<JobRow>(&mut sums, rows, Table::Job)?;
     add_table::<ScheduleRow>(&mut sums, rows, Table::Schedule)?;
     add_table::<ArtifactRow>(&mut sums, rows, Table::Artifact)?;
     add_table::<KvRow>(&mut sums, rows, Table::Kv)?;
     add_table::<KvLeaseRow>(&mut sums, rows, Table::KvLease)?;
+    Ok(sums)
+}
+
+/// Invariant 22: what is counted for a group is the sum of what its rows use.
+pub(super) fn check_usage(rows: &dyn Rows, violations: &mut Vec<String>) -> Result<(), RowsError> {
+    let sums = group_usage(rows)?;
     let mut counted = Sums::new();
     read::each(rows, Table::Group, &[], &[], |row: GroupRow| {
         let group = row.get_group();

@@ -9,6 +9,7 @@ use crate::machine::Machine;
 use crate::read;
 use crate::rows::{RowsError, Table};
 use crate::tables::group::GroupTable;
+use crate::tables::results;
 
 pub(crate) struct JobTable;
 
@@ -47,6 +48,18 @@ impl JobTable {
         machine.delete(Table::Retention, Self::retention_key(&row));
         row.retention_class = RetentionClass::RETENTION_NONE;
         Self::put(machine, row);
+    }
+
+    /// Moves an ended job into the class that it has in this cluster version. Its age stays.
+    pub(crate) fn classify_again(
+        machine: &mut Machine<'_>,
+        mut row: JobRow,
+    ) -> Result<(), RowsError> {
+        machine.delete(Table::Retention, Self::retention_key(&row));
+        row.retention_class = class_by_results(machine, &row)?;
+        machine.put_bytes(Table::Retention, Self::retention_key(&row), Vec::new());
+        machine.put(Table::Job, keys::number(row.sequence), &row);
+        Ok(())
     }
 
     /// Deletes the row of a job that has no other rows left.
@@ -90,16 +103,30 @@ impl JobTable {
 }
 
 /// The class of the job in the table `Retention`.
-fn retention_class(row: &JobRow) -> RetentionClass {
+fn retention_class(machine: &Machine<'_>, row: &JobRow) -> RetentionClass {
     if !row.get_job().phase.is_over() || row.open_tasks > 0 {
         RetentionClass::RETENTION_LIVE
     } else if row.deleting {
         RetentionClass::RETENTION_DELETING
     } else if has_made_model(row.get_job()) || row.has_trainings || row.get_job().first_round > 0 {
         RetentionClass::RETENTION_TRAINING
+    } else if results::are_marked(machine) {
+        // A row that can't be read stops the replica at the next command that needs it.
+        class_by_results(machine, row).unwrap_or(RetentionClass::RETENTION_TRAINING)
     } else {
         RetentionClass::RETENTION_JOB
     }
+}
+
+fn class_by_results(machine: &Machine<'_>, row: &JobRow) -> Result<RetentionClass, RowsError> {
+    let checkpoints = read::checkpoints_of_job(&machine.rows, row)?.unwrap_or_default();
+    Ok(if checkpoints.get_status().version > 0 {
+        RetentionClass::RETENTION_TRAINING
+    } else if row.has_kept_files || results::has_artifacts(machine, &row.get_job().job_id)? {
+        RetentionClass::RETENTION_JOB_WITH_FILES
+    } else {
+        RetentionClass::RETENTION_JOB
+    })
 }
 
 /// An initial model belongs to its owner, and stays when the job is deleted.
@@ -110,7 +137,7 @@ fn has_made_model(job: &Job) -> bool {
 
 /// Moves the job in the table `Retention` if its class has changed.
 fn update_retention(machine: &mut Machine<'_>, row: &mut JobRow) {
-    let class = retention_class(row);
+    let class = retention_class(machine, row);
     if class == row.retention_class {
         return;
     }

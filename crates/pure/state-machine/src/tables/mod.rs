@@ -9,6 +9,7 @@ mod job;
 mod kv;
 mod node;
 mod queue;
+mod results;
 mod task;
 
 pub(crate) use artifact::{ArtifactTable, count_all, fragment_bytes, put_usage};

@@ -6,6 +6,7 @@
 
 use raftgrid_proto::v1::{RetentionClass, TaskRow, TaskStatus};
 
+use super::results;
 use crate::error::Fault;
 use crate::keys;
 use crate::machine::Machine;
@@ -41,6 +42,12 @@ fn assert_valid_change(old: Option<&TaskRow>, new: &TaskRow) {
     }
 }
 
+fn has_files(machine: &Machine<'_>, row: &TaskRow) -> Result<bool, RowsError> {
+    let task = row.get_task();
+    Ok(results::are_marked(machine)
+        && (!task.kept_files.is_empty() || results::has_artifacts(machine, &task.task_id)?))
+}
+
 pub(crate) struct TaskTable;
 
 impl TaskTable {
@@ -52,6 +59,7 @@ impl TaskTable {
         assert_valid_change(old.as_ref(), &row);
         if row.job_sequence == 0 && is_over(row.get_task()) {
             row.retained_since_ms = machine.now_ms();
+            row.has_files = has_files(machine, &row)?;
             machine.put_bytes(Table::Retention, Self::retention_key(&row), Vec::new());
         }
         Self::index(machine, old.as_ref(), &row);
@@ -98,12 +106,23 @@ impl TaskTable {
 
     /// For an ended task without a job.
     pub(crate) fn retention_key(row: &TaskRow) -> Vec<u8> {
-        keys::retention_of(
-            &row.get_task().principal,
-            RetentionClass::RETENTION_TASK,
-            row.retained_since_ms,
-            row.sequence,
-        )
+        let class = match row.has_files {
+            true => RetentionClass::RETENTION_TASK_WITH_FILES,
+            false => RetentionClass::RETENTION_TASK,
+        };
+        keys::retention_of(&row.get_task().principal, class, row.retained_since_ms, row.sequence)
+    }
+
+    /// Like `JobTable::classify_again`, for an ended task without a job.
+    pub(crate) fn classify_again(
+        machine: &mut Machine<'_>,
+        mut row: TaskRow,
+    ) -> Result<(), RowsError> {
+        machine.delete(Table::Retention, Self::retention_key(&row));
+        row.has_files = has_files(machine, &row)?;
+        machine.put_bytes(Table::Retention, Self::retention_key(&row), Vec::new());
+        machine.put(Table::Task, keys::number(row.sequence), &row);
+        Ok(())
     }
 
     fn index(machine: &mut Machine<'_>, old: Option<&TaskRow>, new: &TaskRow) {

@@ -246,6 +246,8 @@ pub fn artifact_usage(rows: &dyn Rows) -> Result<Vec<ArtifactUsage>, RowsError> 
             false
         }
     })?;
+    let members = read::members_with_removed(rows)?;
+    all.retain(|usage| !members.iter().any(|it| it.removed && it.node_id == usage.node_id));
     failed.map_or(Ok(all), Err)
 }
 

@@ -183,7 +183,10 @@ fn link(
     chain: Vec<u8>,
     verified: &mut bool,
 ) -> Vec<u8> {
-    let hash = round_inputs_hash(&RoundInputs::from_rows(job_row, round, contributions));
+    let hash = match round.is_migrated {
+        true => round.inputs_hash.clone(),
+        false => round_inputs_hash(&RoundInputs::from_rows(job_row, round, contributions)).to_vec(),
+    };
     let next = chain_hash(&chain, &hash, &round.update_digest).to_vec();
     *verified &= round.phase == RoundPhase::ROUND_COMMITTED
         && round.inputs_hash == hash

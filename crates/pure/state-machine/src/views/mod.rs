@@ -20,6 +20,7 @@ mod jobs;
 mod kv;
 mod kv_events;
 mod kv_range;
+mod largest;
 mod nodes;
 mod open_round;
 mod queues;
@@ -67,6 +68,7 @@ pub(crate) use kv_range::kv_each;
 pub use kv_range::{
     KvBudget, KvCount, KvRange, KvRangeError, key_value, kv_hash, kv_page, kv_range,
 };
+pub use largest::largest;
 pub use nodes::{NodePage, get_node, list_nodes, node_row, node_rows};
 pub use open_round::open_round;
 pub use queues::{get_queue, list_queues};

@@ -3,7 +3,8 @@
 use raftgrid_proto::groups::{
     KEYS_OF_GROUPS, SHARED, group_of, group_of_key, key_prefix, owns_range,
 };
-use raftgrid_proto::v1::{AccessRole, CallerIdentity};
+use raftgrid_proto::outputs::is_undeclared;
+use raftgrid_proto::v1::{AccessRole, ArtifactInfo, CallerIdentity};
 use raftgrid_state_machine::Rows;
 
 use super::refusal::Refusal;
@@ -52,7 +53,9 @@ pub(super) fn check(
             owned("schedule", id, row.map(|mut row| row.take_schedule().principal))
         }
         Target::Artifact(name) => {
-            owned("artifact", name, views::artifact(rows, name)?.map(|info| info.principal))
+            let info = views::artifact(rows, name)?;
+            owned("artifact", name, info.as_ref().map(|info| info.principal.clone()))?;
+            info.map_or(Ok(()), |info| check_not_private(identity, name, &info))
         }
         Target::Keys { from, to } if owns_range(group, from, to.as_deref()) => Ok(()),
         Target::Keys { .. } => Err(other_keys(group)),
@@ -63,6 +66,18 @@ pub(super) fn check(
         }
         Target::Attempt { task_id, epoch } => check_attempt(rows, identity, task_id, *epoch),
     })
+}
+
+fn check_not_private(
+    identity: &CallerIdentity,
+    name: &str,
+    info: &ArtifactInfo,
+) -> Result<(), Refusal> {
+    if info.principal == identity.principal || !is_undeclared(&info.kind, &info.name) {
+        return Ok(());
+    }
+    let owner = &info.principal;
+    Err(Refusal::Object(format!("only {owner} reads {name:?}, because it is no declared output")))
 }
 
 fn other_keys(group: &str) -> Refusal {

@@ -9,6 +9,7 @@ use raftgrid_rpc::methods;
 use crate::calls::{find, propose, read};
 use crate::context::Context;
 use crate::failure::{Answer, Failure, invalid, not_found};
+use crate::serving::largest::with_largest;
 use crate::serving::router::Router;
 use crate::serving::streams::{Incoming, Outgoing};
 use crate::shared::Core;
@@ -95,6 +96,7 @@ async fn put(
             )))
         }
     });
+    let answer = with_largest(&core, &context, answer).await;
     (stream, answer)
 }
 

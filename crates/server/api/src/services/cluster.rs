@@ -28,6 +28,9 @@ pub(crate) fn register(router: Router) -> Router {
         .unary(&methods::CLUSTER_ADD_LEARNER, |core, _, request| {
             change(core, MemberVerb::AddLearner, request)
         })
+        .unary(&methods::CLUSTER_FILL_REPLICA, |core, _, request| {
+            change(core, MemberVerb::Fill, request)
+        })
         .unary(&methods::CLUSTER_ADD_VOTER, |core, _, request| {
             change(core, MemberVerb::AddVoter, request)
         })

@@ -4,6 +4,7 @@ pub(crate) mod artifact;
 pub(crate) mod auth;
 pub(crate) mod backup;
 pub(crate) mod cluster;
+pub(crate) mod file_owners;
 pub(crate) mod health;
 pub(crate) mod job;
 mod job_file;

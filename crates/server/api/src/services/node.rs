@@ -32,6 +32,7 @@ pub(crate) fn register(router: Router) -> Router {
         .unary(&methods::APPEND_LOG, logs::append)
         .unary(&methods::PIN, pin)
         .unary(&methods::UPDATE_CHECKPOINTS, update_checkpoints)
+        .unary(&methods::FIND_OWNERS, super::file_owners::find)
         .unary(&methods::LIST_NODES, list)
         .unary(&methods::DRAIN_NODE, drain)
         .unary(&methods::DEREGISTER, deregister)
@@ -115,6 +116,7 @@ async fn report_command(
         infrastructure: request.get_infrastructure(),
         log_artifact: request.take_log_artifact(),
         output_artifacts: request.take_output_artifacts(),
+        kept_folder: request.take_kept_folder(),
         measurement: request.measurement.take().into(),
         ..ReportResult::default()
     }))

@@ -2,6 +2,7 @@
 
 pub(crate) mod encoded;
 pub(crate) mod forward;
+pub(crate) mod largest;
 pub(crate) mod pipeline;
 pub(crate) mod router;
 pub(crate) mod single_request;

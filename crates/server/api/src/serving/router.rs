@@ -22,6 +22,7 @@ use raftgrid_rpc::status::status;
 use slog::debug;
 
 use super::forward::{self, Dispatch};
+use super::largest::with_largest;
 use super::single_request::Single;
 use super::streams::{Incoming, Outgoing};
 use crate::access::{
@@ -108,6 +109,7 @@ async fn serve<Req: Targeted, Resp, F: Future<Output = Answer<Resp>>>(
     let grant = authorize(&core, &context, method, &request).await?;
     // On the heap, because each future around it would have a copy.
     let answer = Box::pin(handler(core.clone(), context.clone(), request)).await;
+    let answer = with_largest(&core, &context, answer).await;
     grant.finish(&core, &context, answer).await
 }
 

@@ -65,8 +65,8 @@ impl Raft for RecordingRaft {
     fn leading_term(&self) -> Option<u64> {
         count_down(&self.leads).then_some(1)
     }
-    fn has_entries(&self) -> bool {
-        false
+    fn last_index(&self) -> u64 {
+        0
     }
     fn unreachable(&self, node: NodeId) {
         self.record(RaftCall::Unreachable(node));

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use raftgrid_fragments::coding::Coding;
+use raftgrid_fragments::placement::copies_wanted;
 use raftgrid_fragments::{FragmentError, FragmentReader, FragmentWriter};
 use raftgrid_proto::v1::{ArtifactRow, Receipt};
 use raftgrid_state_machine::UPDATE_KIND;
@@ -20,16 +21,17 @@ pub(crate) const COPY: u32 = 0;
 
 impl Artifacts {
     /// Begins an artifact and makes its copies durable, on this replica and on others. `written`
-    /// must be finished. Blocks.
+    /// must be finished. Fails with fewer than `needed` copies. Blocks.
     pub(crate) fn place_copies(
         &self,
         description: &Description,
         written: FragmentWriter,
         digest: [u8; 32],
         candidates: &[u64],
-        copies: usize,
+        needed: usize,
     ) -> Result<PlacedArtifact, CallError> {
         let total_bytes = written.total_bytes();
+        let copies = needed.max(copies_wanted(candidates.len()));
         let placement = &candidates[..copies.min(candidates.len())];
         let begun =
             self.begin(description, total_bytes, digest, placement, Coding::copies(copies - 1))?;
@@ -63,10 +65,10 @@ impl Artifacts {
                 Err(error) => last_error = Some(error),
             }
         }
-        if holders.len() < copies {
+        if holders.len() < needed {
             let cause = last_error.map_or_else(String::new, |error| format!(": {error}"));
             return Err(CallError::Unavailable(format!(
-                "only {} of {copies} copies were stored{cause}",
+                "only {} of {needed} copies were stored{cause}",
                 holders.len()
             )));
         }

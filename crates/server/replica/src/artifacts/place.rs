@@ -26,11 +26,12 @@ impl Artifacts {
         digest: [u8; 32],
     ) -> Result<PlacedArtifact, CallError> {
         let total_bytes = written.total_bytes();
-        let conf = self.handle.status().conf.clone();
-        let failures = placement::failures_survived(conf.voters.len());
-        let copy_count = placement::copies(conf.voters.len());
-        let staying = self.without_leaving(&conf.voters)?;
-        let nodes = placement::candidates(self.node, &staying, placement_salt(&digest));
+        let status = self.handle.status();
+        let failures = placement::failures_survived(status.conf.voters.len());
+        let nodes = placement::candidates(self.node, &self.keepers()?, placement_salt(&digest));
+        // The copy of a learner is no substitute for that of a voter.
+        let is_learner = status.learner && nodes.contains(&self.node);
+        let copy_count = placement::copies(status.conf.voters.len()) + usize::from(is_learner);
         let budgets = self.check_budget(description, total_bytes, &nodes)?;
         let mut failed: BTreeSet<u64> = BTreeSet::new();
         let mut full: BTreeSet<u64> = BTreeSet::new();

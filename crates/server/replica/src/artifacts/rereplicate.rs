@@ -66,12 +66,13 @@ impl Rereplication {
     /// Returns the committed artifacts that lack something on `staying`.
     fn find_shortages(&self, staying: &[u64]) -> Result<Vec<u64>, CallError> {
         let (rows, _) = self.artifacts.views.view();
+        let members = Vec::from_iter(views::members(rows.as_ref())?.iter().map(|it| it.node_id));
         let mut found = Vec::new();
         let mut failed = None;
         views::artifact_rows(rows.as_ref(), |row| {
             match shortage(&row, staying) {
-                Ok(Some(_)) => found.push(row.artifact_id),
-                Ok(None) => {}
+                Ok(Some(_)) if !is_lost(&row, &members) => found.push(row.artifact_id),
+                Ok(_) => {}
                 Err(error) => failed = Some(error),
             }
             found.len() < SHORTAGES_MAX && failed.is_none()
@@ -105,7 +106,7 @@ impl Rereplication {
         let mut receipts = Vec::new();
         let mut last_error = None;
         for node in placement::candidates(self.artifacts.node, staying, id) {
-            if have.len() >= placement::copies(staying.len()) {
+            if have.len() >= placement::copies_wanted(staying.len()) {
                 break;
             }
             if have.contains(&node) {
@@ -119,12 +120,12 @@ impl Rereplication {
                 Err(error) => last_error = Some(error),
             }
         }
-        if have.len() < placement::copies(staying.len()) {
+        if have.len() < placement::copies_wanted(staying.len()) {
             let cause = last_error.map_or_else(String::new, |error| format!(": {error}"));
             return Err(CallError::Precondition(format!(
                 "artifact {id} would have only {} of {} copies{cause}",
                 have.len(),
-                placement::copies(staying.len())
+                placement::copies_wanted(staying.len())
             )));
         }
         self.add_receipts(row, receipts)
@@ -319,7 +320,9 @@ pub(crate) fn shortage(row: &ArtifactRow, staying: &[u64]) -> Result<Option<Shor
     let failures = placement::failures_survived(staying.len());
     let have = holders(row, staying);
     let Some(coding) = coding_of(row)? else {
-        return Ok((have.len() < placement::copies(staying.len())).then_some(Shortage::Copies));
+        return Ok(
+            (have.len() < placement::copies_wanted(staying.len())).then_some(Shortage::Copies)
+        );
     };
     let held = |receipt: &&Receipt| have.contains(&receipt.node_id);
     let present: BTreeSet<u32> =
@@ -340,6 +343,13 @@ fn next_generation(current: u64, term: u64) -> Option<u64> {
     // The numbers of the next term belong to the next leader.
     let own = next >> GENERATION_BITS_PER_TERM == term;
     (own && next <= GENERATION_MAX).then_some(next)
+}
+
+/// Returns whether too much of the artifact was on replicas that are no longer members, as after a
+/// recovery. No change of the members can harm it further.
+fn is_lost(row: &ArtifactRow, members: &[u64]) -> bool {
+    let needed = coding_of(row).ok().flatten().map_or(1, Coding::k);
+    !members.is_empty() && holders(row, members).len() < needed
 }
 
 fn holders(row: &ArtifactRow, among: &[u64]) -> Vec<u64> {
@@ -402,6 +412,8 @@ mod tests {
         let plain = row(0, &[(1, 0), (2, 0)]);
         assert_eq!(shortage(&plain, &[1, 2, 3]).expect("known"), None);
         assert_eq!(shortage(&plain, &[1, 3, 4]).expect("known"), Some(Shortage::Copies));
+        assert_eq!(shortage(&plain, &[1, 3]).expect("known"), Some(Shortage::Copies));
+        assert!(is_lost(&plain, &[3]) && is_lost(&two_one, &[3]) && !is_lost(&two_one, &[1, 3]));
     }
 
     #[test]

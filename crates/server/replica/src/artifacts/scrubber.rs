@@ -297,23 +297,23 @@ impl Scrubber {
 
     /// On the leader: gives artifacts the redundancy that the current voters allow.
     fn restore_redundancy(&mut self, stopped: &Receiver<()>) -> Result<(), CallError> {
-        let Some(voters) = self.stable_voters()? else {
+        let Some(keepers) = self.stable_keepers()? else {
             self.redundancy = Cursor::default();
             return Ok(());
         };
         let mut cursor = std::mem::take(&mut self.redundancy);
         let rows =
-            self.next_rows(&mut cursor, |row| matches!(shortage(row, &voters), Ok(Some(_))))?;
+            self.next_rows(&mut cursor, |row| matches!(shortage(row, &keepers), Ok(Some(_))))?;
         self.redundancy = cursor;
         for row in rows {
-            if self.stable_voters()?.as_ref() != Some(&voters) {
+            if self.stable_keepers()?.as_ref() != Some(&keepers) {
                 break;
             }
             let id = row.artifact_id;
             if !self.restorations.is_due(id, self.clock.monotonic_ms()) {
                 continue;
             }
-            if let Err(error) = self.rereplication.restore(id, &voters) {
+            if let Err(error) = self.rereplication.restore(id, &keepers) {
                 warn!(
                     self.rereplication.logger,
                     "failed to restore redundancy";
@@ -328,15 +328,15 @@ impl Scrubber {
         Ok(())
     }
 
-    /// Returns the voters if this replica leads and no membership change is under way. A membership
+    /// Returns the keepers if this replica leads and no membership change is under way. Such a
     /// change moves the fragments itself, for the voters that it leads to.
-    fn stable_voters(&self) -> Result<Option<Vec<u64>>, CallError> {
+    fn stable_keepers(&self) -> Result<Option<Vec<u64>>, CallError> {
         let status = self.artifacts().handle.status();
         if status.role != Role::Leader || !status.conf.voters_outgoing.is_empty() {
             return Ok(None);
         }
-        let staying = self.artifacts().staying_voters()?;
-        Ok((staying.len() == status.conf.voters.len()).then_some(staying))
+        let keepers = self.artifacts().keepers()?;
+        Ok(status.conf.voters.iter().all(|voter| keepers.contains(voter)).then_some(keepers))
     }
 }
 

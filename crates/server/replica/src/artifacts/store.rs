@@ -104,6 +104,8 @@ pub(crate) struct Description {
     pub principal: String,
     /// The sender's token, if a client chose the artifact's name and kind.
     pub proof: Option<CommandProof>,
+    /// As in `Caller`.
+    pub confined: bool,
     /// Whether other content under the same name becomes the next version. Otherwise it is refused.
     pub versioned: bool,
     /// Number of versions to keep, or 0 for all.
@@ -142,7 +144,7 @@ impl Artifacts {
     }
 
     /// Returns the voters that are not about to leave. Copies on leaving voters would not count.
-    pub(super) fn without_leaving(&self, voters: &[u64]) -> Result<Vec<u64>, CallError> {
+    fn without_leaving(&self, voters: &[u64]) -> Result<Vec<u64>, CallError> {
         let (rows, _) = self.views.view();
         let members = views::members(rows.as_ref())?;
         let is_leaving =
@@ -152,6 +154,18 @@ impl Artifacts {
 
     pub(crate) fn staying_voters(&self) -> Result<Vec<u64>, CallError> {
         self.without_leaving(&self.handle.status().conf.voters)
+    }
+
+    /// Returns the replicas that are to store artifacts: the staying voters. A single voter is
+    /// joined by a learner that is up, which so has a full copy.
+    pub(crate) fn keepers(&self) -> Result<Vec<u64>, CallError> {
+        let status = self.handle.status();
+        let mut keepers = status.conf.voters.clone();
+        if keepers.len() == 1 {
+            let own = status.learner.then_some(self.node);
+            keepers.extend(own.or(status.caught_up.first().copied()));
+        }
+        self.without_leaving(&keepers)
     }
 
     /// Deletes an artifact that was begun and is not needed, unless a command has committed it. If
@@ -220,6 +234,7 @@ impl Artifacts {
         let mut command = Command::new();
         command.set_principal(description.principal.clone());
         command.proof = description.proof.clone().into();
+        command.confined = description.confined;
         command.kind = Some(Command_oneof_kind::begin_artifact(begin));
         let reply = self.proposals.propose_one(command)?;
         match reply.outcome {

@@ -48,6 +48,8 @@ fn with_entry<T>(index: Index, work: impl FnOnce() -> T) -> T {
 /// The `StateMachine` of the driver.
 pub(crate) struct TableStateMachine<D: Disk> {
     tables: StateTables<D>,
+    /// The data directory has at least this format.
+    format: u64,
     checkpointer: Checkpointer<D>,
     /// Makes snapshots on its own thread, while entries are applied.
     snapshots: Pool,
@@ -70,7 +72,17 @@ impl<D: Disk> TableStateMachine<D> {
         logger: Logger,
     ) -> Self {
         let checkpointer = tables.checkpointer();
-        Self { tables, checkpointer, snapshots, change_feed, clock, proposals, versions, logger }
+        Self {
+            tables,
+            format: 1,
+            checkpointer,
+            snapshots,
+            change_feed,
+            clock,
+            proposals,
+            versions,
+            logger,
+        }
     }
 
     /// Panics, which ends the process: the state tables can no longer be trusted to match the log.
@@ -84,19 +96,29 @@ impl<D: Disk> TableStateMachine<D> {
         panic!("failed to {what}: {cause}; this replica stops, nothing acknowledged is lost");
     }
 
-    fn observe_meta(&self, changes: &[Change]) {
-        let row = changes
-            .iter()
-            .rev()
-            .find(|change| change.table == Table::Meta)
-            .and_then(|it| it.value.as_deref());
-        let Some(meta) = row.and_then(|row| MetaRow::parse_from_bytes(row).ok()) else { return };
+    /// The format of the data directory follows the cluster version.
+    fn raise_format(&mut self, cluster_version: u64) {
+        if cluster_version <= self.format {
+            return;
+        }
+        if let Err(error) = self.tables.raise_format(cluster_version) {
+            self.stop_replica("raise the format of the data directory", &error);
+        }
+        self.format = cluster_version;
+    }
+
+    fn observe_meta(&self, meta: &MetaRow) {
         self.versions.set_current(meta.cluster_version);
         let proposals = self.proposals.lock().clone();
         let Some(proposals) = proposals else { return };
         let mut time = proposals.cluster_time.lock();
         time.observe(meta.cluster_time_ms, self.clock.monotonic_ms());
     }
+}
+
+fn changed_meta(changes: &[Change]) -> Option<MetaRow> {
+    let change = changes.iter().rev().find(|change| change.table == Table::Meta)?;
+    MetaRow::parse_from_bytes(change.value.as_deref()?).ok()
 }
 
 impl<D: Disk> Drop for TableStateMachine<D> {
@@ -122,6 +144,8 @@ impl<D: Disk> StateMachine for TableStateMachine<D> {
                     Ok(applied) => applied,
                     Err(error) => self.stop_replica("apply a committed entry", &error),
                 };
+            let meta = changed_meta(&applied.changes);
+            self.raise_format(meta.as_ref().map_or(0, |meta| meta.cluster_version));
             reach(Point::StateBeforeWrite);
             if let Err(error) =
                 self.tables.commit(&applied.changes, (entry.index, entry.term), None)
@@ -129,7 +153,9 @@ impl<D: Disk> StateMachine for TableStateMachine<D> {
                 self.stop_replica("write the state tables", &error);
             }
             reach(Point::StateWritten);
-            self.observe_meta(&applied.changes);
+            if let Some(meta) = &meta {
+                self.observe_meta(meta);
+            }
             self.change_feed.publish(end_of_entry(entry.index), applied.feed);
             replies
                 .push(applied.replies.iter().map(|it| Bytes::from(encode_replies(it))).collect());
@@ -188,6 +214,7 @@ impl<D: Disk> StateMachine for TableStateMachine<D> {
             );
             self.stop_replica("use an installed snapshot", &cause);
         }
+        self.raise_format(version);
         self.versions.set_current(version);
         self.change_feed.reset(end_of_entry(snapshot.meta.index));
     }

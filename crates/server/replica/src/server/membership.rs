@@ -68,6 +68,7 @@ impl Membership {
                 self.record_addresses(change)?;
                 self.propose(MembershipChange::AddLearner { node }, change)
             }
+            MemberVerb::Fill => self.fill(node),
             MemberVerb::AddVoter => {
                 self.record_addresses(change)?;
                 self.propose(MembershipChange::Promote { node }, change)
@@ -76,6 +77,19 @@ impl Membership {
             MemberVerb::Remove => self.remove(node, change),
             MemberVerb::Replace => self.replace(node, change),
         }
+    }
+
+    /// Beyond three replicas, artifacts survive a loss already, so the scrubber may take its time.
+    fn fill(&self, node: u64) -> Result<u64, CallError> {
+        if !self.handle.status().conf.contains(node) {
+            return Err(CallError::Precondition(format!("replica {node} is not a member")));
+        }
+        self.wait_for_standby(node)?;
+        let keepers = self.rereplication.artifacts.keepers()?;
+        if keepers.len() <= 3 {
+            self.rereplication.run(&keepers)?;
+        }
+        Ok(self.handle.status().applied)
     }
 
     /// All replicas must know the address of a new member before it joins.

@@ -150,6 +150,11 @@ impl Checkpoints {
                     "its receipts were refused; the members may have changed".to_owned(),
                 ));
             }
+            let keepers = artifacts.keepers()?;
+            if keepers.len() == 2 {
+                // If the second copy fails, the scrubber tries again, and logs the cause.
+                let _copied = rereplication.restore(row.artifact_id, &keepers);
+            }
         }
         Ok(())
     }

@@ -128,6 +128,7 @@ impl Uploads {
             job_id: meta.job_id,
             principal: caller.principal.clone(),
             proof: caller.proof.clone(),
+            confined: caller.confined,
             versioned: meta.versioned,
             keep: meta.keep,
             ..Description::default()

@@ -194,13 +194,20 @@ impl<L: LogStore> Core<L> {
         }
         let ready =
             |node: &&NodeId| !self.no_auto_promote.contains(node) && self.is_caught_up(**node);
-        let Some(node) = self.conf.learners.iter().find(ready).copied() else { return };
-        let promoted =
-            self.propose_changes(vec![conf::single(node, ConfChangeType::AddNode)], Bytes::new());
-        // If this failed, another change is in progress or too few voters are healthy. The next
+        // Two voters survive no failure, and need both. So a single voter waits for two learners.
+        let count = if self.conf.voters.len() == 1 { 2 } else { 1 };
+        let nodes: Vec<NodeId> =
+            self.conf.learners.iter().filter(ready).take(count).copied().collect();
+        if nodes.len() < count {
+            return;
+        }
+        let steps = nodes.iter().map(|node| conf::single(*node, ConfChangeType::AddNode)).collect();
+        // If this fails, another change is in progress or too few voters are healthy. The next
         // tick tries again.
-        if let Ok((index, _)) = promoted {
-            slog::info!(self.logger, "promoting a learner"; "node" => node, "index" => index);
+        if let Ok((index, _)) = self.propose_changes(steps, Bytes::new()) {
+            for node in nodes {
+                slog::info!(self.logger, "promoting a learner"; "node" => node, "index" => index);
+            }
         }
     }
 

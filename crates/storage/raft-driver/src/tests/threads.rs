@@ -227,23 +227,30 @@ fn a_single_replica_serves_grows_and_transfers_leadership() {
     for number in 0..200u32 {
         group.propose_until_applied(&Bytes::from(format!("{number}")));
     }
-    group.start(2, MemoryDisk::default());
-    let (sender, joined) = mpsc::channel();
-    let change = MembershipChange::AddLearner { node: 2 };
-    group.handle(1).change_membership(
-        change,
-        Bytes::from_static(b"two"),
-        Box::new(move |r| {
-            let _ = sender.send(r);
-        }),
-    );
-    assert!(joined.recv().expect("a callback is called").is_ok());
-    wait(|| (group.handle(2).status().conf.voters == [1, 2]).then_some(()));
+    for node in [2, 3] {
+        group.start(node, MemoryDisk::default());
+        let (sender, joined) = mpsc::channel();
+        group.handle(1).change_membership(
+            MembershipChange::AddLearner { node },
+            Bytes::from_static(b"new"),
+            Box::new(move |r| {
+                let _ = sender.send(r);
+            }),
+        );
+        assert!(joined.recv().expect("a callback is called").is_ok());
+        if node == 2 {
+            wait(|| (group.handle(1).status().caught_up == [2]).then_some(()));
+            group.propose_until_applied(&Bytes::from_static(b"a later entry"));
+            assert_eq!(group.handle(1).status().conf.voters, [1], "two voters would need both");
+        }
+    }
+    let is_settled = |conf: &crate::ConfState| conf.voters == [1, 2, 3] && !conf.is_joint();
+    wait(|| is_settled(&group.handle(2).status().conf).then_some(()));
     let (sender, moved) = mpsc::channel();
     wait(|| {
         let sender = sender.clone();
         group.handle(1).transfer_leadership(
-            None,
+            Some(2),
             Box::new(move |r| {
                 let _ = sender.send(r);
             }),
@@ -262,7 +269,7 @@ fn a_single_replica_serves_grows_and_transfers_leadership() {
     }));
     let meta =
         made.recv().expect("a callback is called").expect("a snapshot in memory does not fail");
-    assert!(meta.index >= done.index && meta.conf.voters == [1, 2]);
+    assert!(meta.index >= done.index && meta.conf.voters == [1, 2, 3]);
 }
 
 #[test]

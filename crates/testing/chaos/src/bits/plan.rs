@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use raftgrid_crashpoint::{Owner, POINTS, Point};
+use raftgrid_crashpoint::{Owner, POINTS, Point, PointInfo};
 
 use super::python::PythonPoint;
 use crate::random::Rng;
@@ -60,6 +60,8 @@ pub enum ReachedWhen {
     EveryRound,
     /// When a replica returns after the log no longer has the entries that it needs.
     AfterOutage,
+    /// Only with the data of an older release. The tests of the releases arm it.
+    Never,
 }
 
 /// Returns when a crash point is reached, and the highest count with which it may be armed. A point
@@ -68,6 +70,7 @@ pub fn reached(point: Point) -> (ReachedWhen, u64) {
     match point {
         Point::FirstModelPlaced | Point::FirstModelCommitted => (ReachedWhen::DuringInit, 1),
         Point::SnapshotBeforeInstall | Point::SnapshotInstalled => (ReachedWhen::AfterOutage, 1),
+        Point::MigrationConverted | Point::MigrationInstalled => (ReachedWhen::Never, 1),
         Point::LogBeforeWrite
         | Point::LogWritten
         | Point::LogSynced
@@ -102,6 +105,11 @@ pub fn reached(point: Point) -> (ReachedWhen, u64) {
         | Point::ResultBeforeReport
         | Point::ResultReported => (ReachedWhen::EveryRound, 1),
     }
+}
+
+/// Returns the points that a run can reach.
+pub(super) fn reachable_points() -> impl Iterator<Item = &'static PointInfo> {
+    POINTS.iter().filter(|place| reached(place.point).0 != ReachedWhen::Never)
 }
 
 /// Who must sum the gradients of a run.
@@ -165,8 +173,10 @@ struct Deck {
 
 impl Deck {
     fn for_owner(owner: Owner) -> Self {
-        let all =
-            POINTS.iter().filter(|place| place.owner == owner).map(|place| place.point).collect();
+        let all = reachable_points()
+            .filter(|place| place.owner == owner)
+            .map(|place| place.point)
+            .collect();
         Self { all, left: Vec::new() }
     }
 
@@ -285,7 +295,7 @@ mod tests {
         for seed in 1..50 {
             let plans = campaign(seed, RUNS_FOR_ALL_POINTS, 30, false);
             assert!(plans.iter().any(|plan| plan.replicas == 5));
-            for place in POINTS {
+            for place in reachable_points() {
                 let armed = plans
                     .iter()
                     .flat_map(|plan| plan.replica_points.iter().chain(&plan.worker_points));

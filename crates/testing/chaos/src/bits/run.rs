@@ -220,7 +220,7 @@ impl Run<'_> {
         let suits = |point: &Point| match reached(*point).0 {
             ReachedWhen::DuringInit => committed == 0,
             ReachedWhen::EveryRound => true,
-            ReachedWhen::AfterOutage => false,
+            ReachedWhen::AfterOutage | ReachedWhen::Never => false,
         };
         let point =
             self.unreached.iter().copied().find(|point| points.contains(point) && suits(point))?;

@@ -1,9 +1,8 @@
 //! Formats the tables that are printed at the end, and a line for each run.
 
 use comfy_table::{Table, presets::UTF8_HORIZONTAL_ONLY};
-use raftgrid_crashpoint::POINTS;
 
-use super::plan::{CrashSchedule, Kind};
+use super::plan::{CrashSchedule, Kind, reachable_points};
 use super::python::PythonPoint;
 use super::run::Outcome;
 use super::tally::Tally;
@@ -92,7 +91,7 @@ pub(super) fn points(tally: &Tally) -> String {
     let mut table = Table::new();
     table.load_preset(UTF8_HORIZONTAL_ONLY);
     table.set_header(["point", "program", "crashes", "state at this point"]);
-    for place in POINTS.iter().filter(|place| tally.armed.contains(&place.point)) {
+    for place in reachable_points().filter(|place| tally.armed.contains(&place.point)) {
         table.add_row([
             place.name.to_owned(),
             place.owner.to_string(),
@@ -114,12 +113,12 @@ pub(super) fn points(tally: &Tally) -> String {
         }
     }
     let armed = tally.armed.len() + tally.python.values().filter(|(ordered, _)| *ordered).count();
-    let reached = POINTS.iter().filter(|place| hits(place.point) > 0).count() + python;
+    let reached = reachable_points().filter(|place| hits(place.point) > 0).count() + python;
     let kills: Vec<String> = Kind::ALL
         .iter()
         .map(|kind| format!("{kind} {}", tally.kills.get(kind).copied().unwrap_or(0)))
         .collect();
-    let all = POINTS.len() + PythonPoint::ALL.len();
+    let all = reachable_points().count() + PythonPoint::ALL.len();
     format!(
         "{table}\ncrash points reached: {reached} of {armed} armed ({all} exist); random kills: {}",
         kills.join(", ")

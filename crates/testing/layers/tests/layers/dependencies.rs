@@ -32,7 +32,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("raft-driver", &[]),
     ("store", &["raft-driver", "crashpoint"]),
     ("backup-files", &["os"]),
-    ("recovery", &["raft-driver", "state-machine", "store"]),
+    ("recovery", &["crashpoint", "fragments", "proto", "raft-driver", "state-machine", "store"]),
     ("store-rocks", &["store"]),
     ("fragments", &["proto", "crashpoint", "os"]),
     // Knows one folder, and nothing about the cluster.

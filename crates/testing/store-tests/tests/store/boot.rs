@@ -385,7 +385,7 @@ fn a_log_without_an_identity_or_without_its_tables_is_refused() {
     let spoiled = machine.after_crash(crate::common::Crash::Process);
     fs::remove_dir_all(spoiled.dir().join(state)).unwrap();
     assert!(matches!(spoiled.open(bootstrap(2, &[1, 2, 3])), Err(StoreError::Corrupt { .. })));
-    for text in ["", "{", "{\"format\":1}", "{\"format\":0}", "[]"] {
+    for text in ["", "{", "{\"format\":1}", "{}", "[]"] {
         let spoiled = machine.after_crash(crate::common::Crash::Process);
         fs::write(spoiled.dir().join("identity"), text).unwrap();
         assert!(
@@ -397,7 +397,7 @@ fn a_log_without_an_identity_or_without_its_tables_is_refused() {
     fs::write(newer.dir().join("identity"), "{\"format\":3,\"shape\":\"unknown\"}").unwrap();
     assert!(matches!(
         newer.open(bootstrap(2, &[1, 2, 3])),
-        Err(StoreError::NewerFormat { found: 3, .. })
+        Err(StoreError::UnknownFormat { found: 3, .. })
     ));
 }
 

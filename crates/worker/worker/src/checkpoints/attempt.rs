@@ -13,6 +13,7 @@ use crate::files::logs::AttemptLog;
 use crate::machine::task_user::{TaskUser, act_as};
 use crate::process::control::Control;
 use crate::process::output::one_line;
+use crate::sandbox::View;
 use crate::shared::Shared;
 
 #[derive(Clone, Copy)]
@@ -23,6 +24,8 @@ pub(crate) struct CheckpointAttempt<'a> {
     pub(crate) control: &'a Control,
     pub(crate) log: &'a AttemptLog,
     pub(crate) user: Option<&'a TaskUser>,
+    /// What the task sees of the machine, if it is confined.
+    pub(crate) view: Option<&'a View>,
 }
 
 impl<'a> CheckpointAttempt<'a> {

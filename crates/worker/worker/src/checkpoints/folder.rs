@@ -65,6 +65,8 @@ impl CheckpointFolder {
         let base = &attempt.shared.config.checkpoint_dir;
         let workspace = Workspace::open(base, &key, attempt.user.is_some())
             .map_err(os_error(&format!("make a working folder in {}", base.display())))?;
+        let noted = attempt.shared.left_files.note_workspace(attempt.task, &workspace.path);
+        noted.map_err(os_error("note the working folder"))?;
         let mut folder = Self {
             root: PathBuf::new(),
             workspace,
@@ -139,6 +141,12 @@ impl CheckpointFolder {
         if path.is_relative() {
             let parts = path.components().filter(|part| *part != Component::CurDir);
             return Ok(self.working_folder().join(PathBuf::from_iter(parts)));
+        }
+        // The worker reads and writes the folder for the task, so the task must be able to.
+        let is_allowed = |path: &Path| attempt.view.is_none_or(|view| view.is_all_writable(path));
+        if !is_allowed(&real_path(path)) {
+            let why = "isn't writable for this task; use a relative path for the checkpoints";
+            return Err(refusal(format!("{} {why}", path.display())));
         }
         let resolve = || {
             let above = path.parent().unwrap_or(path);
@@ -328,6 +336,15 @@ fn is_prepared(claim: &Claim, attempt: CheckpointAttempt<'_>) -> Result<bool, Se
         begin(attempt)?;
     }
     Ok(claim.epoch == attempt.lease.epoch)
+}
+
+/// Resolves the links in the part of a path that exists.
+fn real_path(path: &Path) -> PathBuf {
+    let resolve =
+        |start: &Path| Some(start.canonicalize().ok()?.join(path.strip_prefix(start).ok()?));
+    let found = path.ancestors().find_map(resolve).unwrap_or_default();
+    // The rest may lead anywhere once its folders exist.
+    if found.components().any(|part| part == Component::ParentDir) { "/".into() } else { found }
 }
 
 fn is_mount_point(path: &Path) -> bool {

@@ -313,9 +313,19 @@ fn report_of_finished(exit: Exit) -> Report {
         node_failed,
         log_artifact,
         output_artifacts,
+        kept_folder,
         complete: _,
     } = exit;
-    Report { status, exit_code, reason, result_data, node_failed, log_artifact, output_artifacts }
+    Report {
+        status,
+        exit_code,
+        reason,
+        result_data,
+        node_failed,
+        log_artifact,
+        output_artifacts,
+        kept_folder,
+    }
 }
 
 /// Report of a process that the worker stopped. It is a failure even if the exit code is 0, because

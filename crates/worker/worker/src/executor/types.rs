@@ -66,6 +66,8 @@ pub struct Exit {
     pub log_artifact: String,
     /// Ids of the outputs that this attempt has stored.
     pub output_artifacts: Vec<String>,
+    /// The folder of this machine with files that the attempt has written, or "".
+    pub kept_folder: String,
     /// The process ended by itself. A later stop makes the result incomplete only if it prevents an
     /// output from being stored.
     pub complete: bool,
@@ -90,6 +92,8 @@ pub struct Report {
     pub log_artifact: String,
     /// See `Exit`.
     pub output_artifacts: Vec<String>,
+    /// The folder of this machine with files that the attempt has written, or "".
+    pub kept_folder: String,
 }
 
 /// Why a process is stopped.

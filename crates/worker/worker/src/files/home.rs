@@ -12,6 +12,7 @@ use sha2::{Digest, Sha256};
 use super::folders;
 use crate::limits::TMPDIR_BYTES_MAX;
 use crate::machine::task_user::TaskUser;
+use crate::sandbox::plan::Plan;
 
 /// The folder for temporary files, in the home.
 pub(crate) const TMP: &str = "tmp";
@@ -25,6 +26,8 @@ pub(crate) struct Home {
     pub(crate) access_file: Option<PathBuf>,
     /// `TMP`, or a link to it if its path is too long for sockets.
     pub(crate) tmpdir: PathBuf,
+    /// `None` if the attempt isn't confined.
+    pub(crate) plan: Option<Plan>,
 }
 
 impl Home {
@@ -37,7 +40,7 @@ impl Home {
     ) -> io::Result<Self> {
         folders::make_empty(&folder)?;
         let access_file = access.is_some().then(|| folder.join("access.json"));
-        let mut home = Self { access_file, tmpdir: folder.join(TMP), folder, cache };
+        let mut home = Self { access_file, tmpdir: folder.join(TMP), folder, cache, plan: None };
         folders::make_private(&home.tmpdir)?;
         folders::make_private(&home.cache)?;
         if let (Some(path), Some(access)) = (&home.access_file, access) {

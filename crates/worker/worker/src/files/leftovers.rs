@@ -1,4 +1,4 @@
-//! Finds the files that a task has written and that are no outputs, so that its log can name them.
+//! Finds the files that a task has written.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -6,15 +6,14 @@ use std::path::{Component, Path, PathBuf};
 use std::time::SystemTime;
 
 use super::task_files::TaskFiles;
-use crate::limits::{LEFTOVERS_NAMED_MAX, LEFTOVERS_SEEN_MAX};
 
 /// The worker's own files, in the folder of an attempt without a bundle.
 const OWN: [&str; 2] = ["log", "stdin"];
 
 /// The files of a task's working folder before it starts, with their sizes and times.
+#[derive(Default)]
 pub(crate) struct Leftovers {
     found: BTreeMap<PathBuf, (u64, Option<SystemTime>)>,
-    is_whole: bool,
 }
 
 fn inside(folder: &Path, output: &str) -> PathBuf {
@@ -31,16 +30,9 @@ impl Leftovers {
     fn list(files: &TaskFiles<'_>, top: &Path) -> Self {
         let mut found = BTreeMap::new();
         let mut open = vec![PathBuf::new()];
-        let mut seen = 0;
         while let Some(folder) = open.pop() {
             let Ok(pinned) = files.pin(&top.join(&folder)) else { continue };
-            for entry in fs::read_dir(pinned.path())
-                .into_iter()
-                .flatten()
-                .flatten()
-                .take(LEFTOVERS_SEEN_MAX - seen)
-            {
-                seen += 1;
+            for entry in fs::read_dir(pinned.path()).into_iter().flatten().flatten() {
                 let path = folder.join(entry.file_name());
                 let is_own = top == files.folder && OWN.iter().any(|own| path == Path::new(own));
                 match entry.metadata() {
@@ -52,7 +44,7 @@ impl Leftovers {
                 }
             }
         }
-        Self { found, is_whole: seen < LEFTOVERS_SEEN_MAX }
+        Self { found }
     }
 
     /// Whether an output has only the files that it had before the task started.
@@ -62,38 +54,23 @@ impl Leftovers {
             Vec::from_iter(all.found.clone().into_iter().filter(|it| it.0.starts_with(&output)))
         };
         let before = below(self);
-        // A list that was cut short can miss a change.
-        !before.is_empty()
-            && self.is_whole
-            && Some(Self::list(files, folder))
-                .is_some_and(|now| now.is_whole && below(&now) == before)
+        !before.is_empty() && below(&Self::list(files, folder)) == before
     }
 
-    /// Returns a line for the log that names the largest new or changed files, if there are any.
-    pub(crate) fn describe(
+    /// Returns the new and changed files that are in none of the `declared` paths, with their
+    /// sizes. An empty file has nothing to lose.
+    pub(crate) fn undeclared(
         &self,
         files: &TaskFiles<'_>,
         folder: &Path,
-        outputs: &[String],
-    ) -> Option<String> {
-        let outputs: Vec<PathBuf> = outputs.iter().map(|output| inside(folder, output)).collect();
-        let mut lost: Vec<_> = Self::list(files, folder).found.into_iter().collect();
-        lost.retain(|(path, now)| {
-            self.found.get(path) != Some(now) && !outputs.iter().any(|it| path.starts_with(it))
+        declared: &[String],
+    ) -> Vec<(PathBuf, u64)> {
+        let declared: Vec<PathBuf> = declared.iter().map(|path| inside(folder, path)).collect();
+        let mut now = Self::list(files, folder).found;
+        now.retain(|path, state| {
+            self.found.get(path) != Some(state) && !declared.iter().any(|it| path.starts_with(it))
         });
-        lost.retain(|(_, (bytes, _))| *bytes > 0);
-        lost.sort_by_key(|(_, (bytes, _))| std::cmp::Reverse(*bytes));
-        let names: Vec<String> =
-            lost.iter().take(LEFTOVERS_NAMED_MAX).map(|it| it.0.display().to_string()).collect();
-        let more = if lost.len() > names.len() {
-            format!(" and {} more", lost.len() - names.len())
-        } else {
-            String::new()
-        };
-        let line = format!(
-            "\nraftgrid: not kept: {}{more}; to keep a file, list it in outputs\n",
-            names.join(", ")
-        );
-        (!names.is_empty()).then_some(line)
+        let sizes = now.into_iter().map(|(path, (bytes, _))| (path, bytes));
+        sizes.filter(|(_, bytes)| *bytes > 0).collect()
     }
 }

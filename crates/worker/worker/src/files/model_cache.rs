@@ -259,6 +259,10 @@ impl Models {
     ) -> Result<TensorFile, ControlPlaneError> {
         let Download { head, file } =
             self.files.download(task, ModelPart::PART_OPTIMIZER_STATE, version, control_plane)?;
+        if head.blake3.is_empty() {
+            // A migrated state has only a SHA-256. The replicas then compute the next model.
+            return Err(ControlPlaneError::NotFound(format!("state {version} has no BLAKE3")));
+        }
         let is_intact = head.blake3 == blake3_of(&file).map_err(unreadable)?;
         is_intact.then_some(file).ok_or_else(damaged)
     }

@@ -40,7 +40,7 @@ mod tests {
         let large = vec![7; 70_001];
         fs::write(folder.path().join("outside"), &large).expect("written");
         std::os::unix::fs::symlink("../outside", folder.path().join(&long)).expect("made");
-        let files = TaskFiles { folder: folder.path(), uid: None };
+        let files = TaskFiles { folder: folder.path(), uid: None, view: None };
         let mut stored = Vec::new();
         let mut store = |output: &str| {
             let (mut file, suffix) = open(&files, &folder.path().join(output))?;

@@ -19,7 +19,7 @@ use super::logs::AttemptLog;
 use super::output_files;
 use super::task_files::TaskFiles;
 use crate::control_plane::{ControlPlane, ControlPlaneError, ReadSeek, control_plane_of};
-use crate::executor::LeaseId;
+use crate::executor::{Input, LeaseId};
 use crate::limits::{CALL_TIMEOUT_MS, FAILED_OUTPUT_MS, OUTPUT_BACKOFF, STORING_NOTICE_MS};
 use crate::process::control::Control;
 use crate::process::output::one_line;
@@ -28,6 +28,7 @@ use crate::process::task_data::SetupError;
 pub(crate) struct Outputs<'a> {
     /// That of the worker.
     pub(crate) control_plane: &'a Arc<dyn ControlPlane>,
+    pub(crate) exits: &'a Sender<Input>,
     pub(crate) lease: &'a LeaseId,
     pub(crate) control: &'a Control,
     pub(crate) log: &'a AttemptLog,
@@ -51,11 +52,28 @@ impl Outputs<'_> {
         has_succeeded: bool,
         must_write: bool,
     ) -> Result<Vec<String>, SetupError> {
+        self.while_informing(|reasons| self.store_all(spec, has_succeeded, must_write, reasons))
+    }
+
+    /// Runs `work`, which sends why it waits.
+    pub(super) fn while_informing<T>(&self, work: impl FnOnce(&Sender<String>) -> T) -> T {
+        // Fails if the worker is ending.
+        let _ = self.exits.send(Input::Storing { lease: self.lease.clone() });
         std::thread::scope(|scope| {
             let (reasons, receiver) = unbounded();
             scope.spawn(move || self.keep_informed(&receiver));
-            self.store_all(spec, has_succeeded, must_write, &reasons)
+            work(&reasons)
         })
+    }
+
+    /// Stores a file with one try.
+    pub(super) fn put(
+        &self,
+        name: &str,
+        file: &mut dyn ReadSeek,
+    ) -> Result<String, ControlPlaneError> {
+        let own_plane = control_plane_of(self.control_plane, self.lease);
+        own_plane.put_artifact(name, &mut LeasedFile { file, control: self.control })
     }
 
     fn store_all(
@@ -108,12 +126,10 @@ impl Outputs<'_> {
             ));
         }
         let name = artifact_of(&self.lease.task_id, output) + suffix;
-        let own_plane = control_plane_of(self.control_plane, self.lease);
         let begun_ms = boottime_ms();
-        let mut source = LeasedFile { file: &mut *file, control: self.control };
         let mut failures = 0;
         loop {
-            let error = match own_plane.put_artifact(&name, &mut source) {
+            let error = match self.put(&name, &mut *file) {
                 Ok(artifact_id) => return Ok(Stored { name, artifact_id }),
                 Err(error) => error,
             };

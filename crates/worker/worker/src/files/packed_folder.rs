@@ -29,8 +29,21 @@ pub(super) struct PackedFolder<'a> {
 
 impl<'a> PackedFolder<'a> {
     pub(super) fn new(files: &'a TaskFiles<'a>, folder: &Path) -> io::Result<Self> {
+        Self::of_files(
+            files,
+            [(folder, Path::new(folder.file_name().unwrap_or_default()))].into_iter(),
+        )
+    }
+
+    /// Packs files and folders, each with its path and its name.
+    pub(super) fn of_files<'p>(
+        files: &'a TaskFiles<'a>,
+        named: impl Iterator<Item = (&'p Path, &'p Path)>,
+    ) -> io::Result<Self> {
         let mut packed = Self { files, entries: Vec::new(), bytes: 0, position: 0, open: None };
-        packed.add(folder, Path::new(folder.file_name().unwrap_or_default()))?;
+        for (path, name) in named {
+            packed.add(path, name)?;
+        }
         // Two empty blocks end a tar file.
         packed.bytes += 2 * BLOCK_BYTES;
         Ok(packed)

@@ -49,7 +49,7 @@ impl Workspace {
     pub(crate) fn remove(self) {
         let path = self.path.clone();
         drop(self);
-        remove_if(&path, |_| true);
+        remove_unused(&path);
     }
 }
 
@@ -69,11 +69,20 @@ pub(crate) fn prune(base: &Path, needed: u64) {
             matches!(unused, Ok(Ok(age)) if age > Duration::from_millis(WORKSPACE_KEPT_MS));
         is_old || disk::has_little_to_spare(base, needed)
     };
-    for entry in fs::read_dir(base).into_iter().flatten().flatten() {
-        if entry.file_name().as_encoded_bytes().starts_with(PREFIX.as_bytes()) {
-            remove_if(&entry.path(), is_expendable);
-        }
-    }
+    all(base).for_each(|path| remove_if(&path, is_expendable));
+}
+
+/// Returns the folders of all workers of this machine.
+pub(crate) fn all(base: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = fs::read_dir(base).into_iter().flatten().flatten();
+    let ours =
+        entries.filter(|it| it.file_name().as_encoded_bytes().starts_with(PREFIX.as_bytes()));
+    ours.map(|entry| entry.path())
+}
+
+/// Deletes a folder, unless an attempt uses it.
+pub(crate) fn remove_unused(path: &Path) {
+    remove_if(path, |_| true);
 }
 
 /// What can't be deleted now is tried again later.

@@ -139,8 +139,13 @@ fn check_disk(dir: &Path) -> Result<(), Unhealthy> {
         .map_err(|error| Unhealthy(format!("failed to read its free disk space: {error}")))?;
     let free = stats.f_bavail.saturating_mul(stats.f_frsize);
     if free < DISK_FREE_BYTES_MIN {
+        let kept = dir.join("kept");
+        let hint = match std::fs::read_dir(&kept).is_ok_and(|mut it| it.next().is_some()) {
+            true => format!("; ended jobs have files in {}, until job rm", kept.display()),
+            false => String::new(),
+        };
         return Err(Unhealthy(format!(
-            "its disk has {} MiB free, at least {} are needed",
+            "its disk has {} MiB free, at least {} are needed{hint}",
             free >> 20,
             DISK_FREE_BYTES_MIN >> 20
         )));

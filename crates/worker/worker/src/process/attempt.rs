@@ -13,13 +13,13 @@ use crossbeam::channel::bounded;
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::exit_code;
 use raftgrid_proto::groups::group_of;
-use raftgrid_proto::task_types::TRAIN;
 use raftgrid_proto::v1::Task;
 use slog::{debug, warn};
 
 use super::confinement::Confinement;
 use super::control::Control;
-use super::environment::{Variables, for_shim, inherited};
+use super::ending::Ending;
+use super::environment::{Variables, for_podman, for_shim};
 use super::helper::{Failed, Helper};
 use super::orphans::{self, Note, Tag};
 use super::output::{command_result, failure_reason, one_line};
@@ -30,16 +30,16 @@ use super::supervisor::{Ended, Supervisor};
 use super::task_data::{SetupError, os_error};
 use crate::checkpoints::member::Member;
 use crate::control_plane::control_plane_of;
-use crate::executor::{Exit, Input, LeaseId};
+use crate::executor::{Exit, LeaseId};
 use crate::files::home::Home;
 use crate::files::leftovers::Leftovers;
 use crate::files::logs::AttemptLog;
-use crate::files::outputs::Outputs;
 use crate::files::task_files::TaskFiles;
 use crate::files::{disk, folders};
 use crate::machine::cgroup::Cgroup;
 use crate::machine::interpreter::lacks_package;
 use crate::machine::task_user::{self, TaskUser};
+use crate::sandbox::plan::Plan;
 use crate::shared::Shared;
 
 /// Runs the attempt and returns how it ended.
@@ -157,7 +157,8 @@ impl<'a> Attempt<'a> {
             shared.control_plane.access_file(lease),
             user.as_ref(),
         );
-        let home = home.map_err(os_error("make a home folder"))?;
+        let mut home = home.map_err(os_error("make a home folder"))?;
+        home.plan = shared.plan_of(task, &home)?;
         let log = self.log.clone();
         let stage = Stage {
             shared,
@@ -173,24 +174,35 @@ impl<'a> Attempt<'a> {
         let (staged, mut member) =
             stage.prepare(&mut |helper| self.run_helper(helper, &home, &secrets))?;
         let folder = if member.is_some() { &staged.folder } else { folder };
-        let files = TaskFiles { folder, uid: user.as_ref().map(|user| user.uid) };
+        let view = staged.sandbox.as_ref().map(|sandbox| &sandbox.view);
+        let files = TaskFiles { folder, uid: user.as_ref().map(|user| user.uid), view };
         let leftovers = Leftovers::before_start(&files, &staged.folder);
-        let mut exit = match &mut member {
+        let exit = match &mut member {
             Some(member) => self.start_and_follow(&staged, member),
             None => self.start_and_wait(&staged),
         };
         if self.keep_note {
             gpus.keep();
         }
-        if let Ok(exit) = &mut exit {
-            self.finish(exit, &staged, &files, &leftovers);
-        }
-        if let Some(member) =
-            member.filter(|_| exit.as_ref().is_ok_and(|exit| exit.complete && exit.code == 0))
-        {
+        let mut exit = exit?;
+        let ending = Ending {
+            shared,
+            lease,
+            task,
+            control,
+            log: &log,
+            redaction: &self.redaction,
+            staged: &staged,
+            files: &files,
+            leftovers: &leftovers,
+            own_home: home.plan.as_ref().and_then(Plan::own_home),
+        };
+        exit.complete = !self.is_stopped();
+        let has_all_files = ending.store(&mut exit);
+        if let Some(member) = member.filter(|_| exit.complete && exit.code == 0 && has_all_files) {
             member.clean();
         }
-        exit
+        Ok(exit)
     }
 
     /// Runs the program beside the member that stores its checkpoints.
@@ -228,62 +240,6 @@ impl<'a> Attempt<'a> {
         Ok(secrets.into_iter().map(|secret| (secret.key, secret.value)).collect())
     }
 
-    /// Stores the outputs. A program that has succeeded fails without them.
-    fn finish(
-        &self,
-        exit: &mut Exit,
-        staged: &Staged,
-        files: &TaskFiles<'_>,
-        leftovers: &Leftovers,
-    ) {
-        let spec = self.task.get_spec();
-        let has_succeeded = exit.code == 0;
-        exit.complete = !self.is_stopped();
-        let outputs = Outputs {
-            control_plane: &self.shared.control_plane,
-            lease: self.lease,
-            control: self.control,
-            log: &self.log,
-            files,
-            leftovers,
-            folder: &staged.folder,
-        };
-        // Any task of a training or a gang may write an output. The cluster checks that one has.
-        let is_alone = self.task.task_type != TRAIN && !self.task.has_gang_place();
-        let mut stored = Ok(Vec::new());
-        if !staged.context.outputs.is_empty() {
-            // Fails if the worker is ending.
-            let _ = self.shared.exits.send(Input::Storing { lease: self.lease.clone() });
-            stored = outputs.store(spec, has_succeeded, has_succeeded && is_alone);
-        }
-        if !has_succeeded {
-            return;
-        }
-        let changed = staged.inputs.iter().find(|input| input.was_changed());
-        let changed = changed.map(|input| {
-            SetupError::new(
-                1,
-                format!("a task has changed the input {}; copy it to change it", input.name()),
-            )
-        });
-        let error = match stored {
-            Ok(artifact_ids) => {
-                exit.output_artifacts = artifact_ids;
-                changed
-            }
-            Err(error) => Some(error),
-        };
-        if let Some(error) = error {
-            *exit = Exit { complete: exit.complete && !self.control.stopped(), ..error.exit() };
-            return;
-        }
-        let mut kept = staged.context.outputs.clone();
-        kept.extend(spec.checkpoints.as_ref().map(|checkpoints| checkpoints.path.clone()));
-        if let Some(line) = leftovers.describe(files, &staged.folder, &kept) {
-            self.log.append(self.redaction.apply(&line).as_bytes());
-        }
-    }
-
     fn run_helper(
         &self,
         helper: Helper<'_>,
@@ -293,14 +249,17 @@ impl<'a> Attempt<'a> {
         let user = self.user.as_ref().filter(|_| !helper.is_privileged);
         let mut variables = helper.variables;
         if helper.is_privileged {
-            variables.extend(inherited(&[]));
+            variables.extend(for_podman());
         } else {
             // An index of packages may need a secret.
             variables.extend(self.shared.variables(home, user).into_iter().chain(secrets.clone()));
         }
         let program = Program::Exec(helper.argv);
-        let mut command =
-            self.command(&program, &Confinement::new(None, user), &variables, helper.folder);
+        // An installation runs code of the task.
+        let writable = [self.folder, &home.folder, &home.cache, &self.shared.venvs_folder];
+        let plan = home.plan.as_ref().filter(|_| !helper.is_engine);
+        let confinement = Confinement::new(None, user, plan.map(|plan| plan.with(&writable, &[])));
+        let mut command = self.command(&program, &confinement, &variables, helper.folder);
         command.stdin(Stdio::null());
         let supervisor = Supervisor { logs_stdout: false, ..self.supervisor() };
         let ended = supervisor
@@ -364,7 +323,8 @@ impl<'a> Attempt<'a> {
         let cgroup =
             if staged.is_privileged() { None } else { self.shared.cgroup(self.lease, limits) };
         let user = self.user.as_ref().filter(|_| !staged.is_privileged());
-        let confinement = Confinement::new(cgroup.as_ref().map(Cgroup::folder), user);
+        let sandbox = staged.sandbox.clone().filter(|_| staged.container.is_none());
+        let confinement = Confinement::new(cgroup.as_ref().map(Cgroup::folder), user, sandbox);
         if let Program::Exec(argv) = &staged.program {
             let path = staged.variables.get("PATH").map_or("/bin:/usr/bin", String::as_str);
             if let Err(error) =

@@ -1,4 +1,4 @@
-//! The cgroup and the user of a task's processes.
+//! The cgroup, the user and the sandbox of a task's processes.
 //!
 //! The memory limit applies to what all processes of an attempt have in use together. Its cgroup
 //! enforces it, or else `supervisor`.
@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::machine::task_user::{self, TaskUser};
+use crate::sandbox::Sandbox;
 
 /// The shim applies this before it becomes the program.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -16,11 +17,18 @@ pub struct Confinement {
     pub cgroup: Option<PathBuf>,
     /// (user, group) of the processes, if they aren't the worker's.
     pub user: Option<(u32, u32)>,
+    /// `None` if the processes see all that their user sees.
+    pub sandbox: Option<Sandbox>,
 }
 
 impl Confinement {
-    pub(crate) fn new(cgroup: Option<&Path>, user: Option<&TaskUser>) -> Self {
-        Self { cgroup: cgroup.map(Path::to_owned), user: user.map(|user| (user.uid, user.gid)) }
+    pub(crate) fn new(
+        cgroup: Option<&Path>,
+        user: Option<&TaskUser>,
+        sandbox: Option<Sandbox>,
+    ) -> Self {
+        let user = user.map(|user| (user.uid, user.gid));
+        Self { cgroup: cgroup.map(Path::to_owned), user, sandbox }
     }
 
     /// Returns the arguments for the shim's command line.
@@ -32,6 +40,7 @@ impl Confinement {
         if let Some((uid, gid)) = self.user {
             words.extend(["--user".to_owned(), format!("{uid}:{gid}")]);
         }
+        words.extend(self.sandbox.iter().flat_map(Sandbox::words));
         words
     }
 
@@ -49,10 +58,14 @@ impl Confinement {
             confinement.user = Some((uid.parse().ok()?, gid.parse().ok()?));
             words = rest;
         }
+        if let Some((sandbox, rest)) = Sandbox::parse(words) {
+            confinement.sandbox = Some(sandbox);
+            words = rest;
+        }
         Some((confinement, words))
     }
 
-    /// Sets the cgroup and then the user of this process and its children. Errors are one line.
+    /// Applies it to this process and its children. Errors are one line.
     pub(crate) fn apply(&self) -> io::Result<()> {
         if let Some(cgroup) = &self.cgroup {
             // 0 means the writing process.
@@ -65,7 +78,8 @@ impl Confinement {
                 io::Error::other(format!("failed to become user {uid}: {error}"))
             })?;
         }
-        Ok(())
+        let entered = self.sandbox.as_ref().map_or(Ok(()), Sandbox::enter);
+        entered.map_err(|error| io::Error::other(format!("failed to confine the task: {error}")))
     }
 }
 
@@ -75,8 +89,11 @@ mod tests {
 
     #[test]
     fn arguments_for_the_shim_parse_to_the_same_confinement() {
-        let all =
-            Confinement { cgroup: Some(PathBuf::from("/sys/fs/cgroup/x")), user: Some((5, 6)) };
+        let words = ["--sandbox", "mounts", "guest", "--hide", "/a", "--write", "/a/b"];
+        let sandbox = Sandbox::parse(&words).map(|(sandbox, _)| sandbox);
+        assert_eq!(sandbox.as_ref().map(Sandbox::words), Some(words.map(String::from).into()));
+        let cgroup = Some(PathBuf::from("/sys/fs/cgroup/x"));
+        let all = Confinement { cgroup, user: Some((5, 6)), sandbox };
         for confinement in
             [Confinement::default(), all.clone(), Confinement { cgroup: None, ..all }]
         {

@@ -46,8 +46,11 @@ pub(crate) fn pull(
 ) -> Result<String, SetupError> {
     let key = format!("{}{image}", pins::IMAGE);
     let mut ask = |words: &[&str]| {
-        let answer =
-            run(Helper { is_privileged: engine == Engine::Podman, ..Helper::new(folder, words) })?;
+        let answer = run(Helper {
+            is_privileged: engine == Engine::Podman,
+            is_engine: true,
+            ..Helper::new(folder, words)
+        })?;
         let missing = |why: String| {
             SetupError::new(exit_code::TRY_AGAIN, format!("image {image} is missing: {why}"))
         };

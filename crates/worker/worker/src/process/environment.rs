@@ -1,14 +1,14 @@
 //! Environment variables of a task's process.
 //!
-//! Later sources override earlier ones: the worker's environment without RAFTGRID_* and
-//! credentials, the task's spec, the task's JSON, the reproducible settings, raftgrid's own
-//! variables.
+//! Later sources override earlier ones: the allowed part of the worker's environment, the task's
+//! spec, the task's JSON, the reproducible settings, raftgrid's own variables.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
 use raftgrid_proto::platforms::PORTABLE;
+use raftgrid_proto::task_variables::{is_inherited, matches};
 use raftgrid_proto::v1::{Task, TaskSpec, TrainSpec};
 
 /// Settings for equal bytes that cost no speed.
@@ -18,34 +18,6 @@ const REPRODUCIBLE: [(&str, &str); 2] =
 /// These limit the threads of numerical libraries.
 const THREADS: [&str; 4] =
     ["OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS"];
-
-/// Credentials that a worker may have for its own use, such as for the mirror of `controld`. Tasks
-/// don't inherit them.
-const CREDENTIALS: [&str; 16] = [
-    "AWS_ACCESS_KEY_ID",
-    "AWS_SECRET_ACCESS_KEY",
-    "AWS_SESSION_TOKEN",
-    "AWS_CONTAINER_AUTHORIZATION_TOKEN",
-    "AZURE_CLIENT_SECRET",
-    "AZURE_STORAGE_ACCOUNT_KEY",
-    "AZURE_STORAGE_CONNECTION_STRING",
-    "AZURE_STORAGE_KEY",
-    "AZURE_STORAGE_SAS_TOKEN",
-    "CONSUL_HTTP_TOKEN",
-    "CONSUL_TOKEN",
-    "GOOGLE_APPLICATION_CREDENTIALS",
-    "GOOGLE_SERVICE_ACCOUNT_KEY",
-    "NOMAD_LICENSE",
-    "NOMAD_TOKEN",
-    "VAULT_TOKEN",
-];
-
-/// With these, a task could report to systemd in the name of the worker.
-const SYSTEMD: [&str; 3] = ["NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC"];
-
-/// Beginnings of the variables of the worker's own batch job. Frameworks would take their ranks
-/// from them.
-const BATCH_JOB: [&str; 4] = ["SLURM_", "PMI_", "PMIX_", "OMPI_COMM_"];
 
 /// Variables of the dynamic linker begin with this.
 const LINKER: &str = "LD_";
@@ -61,23 +33,22 @@ fn own() -> impl Iterator<Item = (String, String)> {
         .filter_map(|(key, value)| Some((key.into_string().ok()?, value.into_string().ok()?)))
 }
 
-/// Returns the part of the worker's environment that tasks inherit. It has credentials only if they
-/// are named in `pass_env`. Python's output is unbuffered, also below a shell, so that it is in the
-/// log at once.
+/// Returns the part of the worker's environment that tasks inherit. Python's output is unbuffered,
+/// also below a shell, so that it is in the log at once.
 pub(crate) fn inherited(pass_env: &[String]) -> Variables {
     inherited_from(own(), pass_env)
 }
 
 fn inherited_from(own: impl Iterator<Item = (String, String)>, pass_env: &[String]) -> Variables {
-    let is_of_batch_job = |key: &String| BATCH_JOB.iter().any(|start| key.starts_with(start));
-    let is_secret = |key: &String| {
-        (CREDENTIALS.contains(&key.as_str()) || is_of_batch_job(key)) && !pass_env.contains(key)
-    };
-    let is_private = |key: &String| key.starts_with("RAFTGRID_") || SYSTEMD.contains(&key.as_str());
-    let mut variables: Variables =
-        own.filter(|(key, _)| !is_private(key) && !is_secret(key)).collect();
+    let mut variables: Variables = own.filter(|(key, _)| is_inherited(key, pass_env)).collect();
     variables.entry("PYTHONUNBUFFERED".to_owned()).or_insert_with(|| "1".to_owned());
     variables
+}
+
+/// Returns the variables of podman, which runs as the worker's user and passes none of them on.
+pub(crate) fn for_podman() -> Variables {
+    let own = ["XDG_*", "CONTAINERS_*", "REGISTRY_AUTH_FILE", "DBUS_SESSION_BUS_ADDRESS", "TMPDIR"];
+    inherited(&own.map(str::to_owned))
 }
 
 /// Returns the worker's own variables for the dynamic linker, with which its executable starts.
@@ -90,9 +61,8 @@ pub(crate) fn linker_variables() -> Variables {
 /// and given up root.
 pub(crate) fn for_shim(variables: &Variables) -> Variables {
     let rename = |key: &String, value: &String| {
-        let is_inherited =
-            !key.starts_with(LINKER) && std::env::var(key).is_ok_and(|own| own == *value);
-        if is_inherited || key.starts_with("RAFTGRID_") {
+        let is_own = !key.starts_with(LINKER) && std::env::var(key).is_ok_and(|own| own == *value);
+        if is_own || key.starts_with("RAFTGRID_") {
             key.clone()
         } else {
             format!("{FOR_PROGRAM}{key}")
@@ -187,7 +157,10 @@ pub(crate) fn for_container(mut inherited: Variables, pass_env: &[String]) -> Va
     let applies = |key: &String| {
         key.to_ascii_lowercase().ends_with("_proxy") || THREADS.contains(&key.as_str())
     };
-    inherited.retain(|key, _| applies(key) || key == "PYTHONUNBUFFERED" || pass_env.contains(key));
+    // `*` means the machine's own paths too, which an image doesn't have.
+    let patterns = Vec::from_iter(pass_env.iter().filter(|name| *name != "*"));
+    let is_named = |key: &String| patterns.iter().any(|pattern| matches(pattern, key));
+    inherited.retain(|key, _| applies(key) || key == "PYTHONUNBUFFERED" || is_named(key));
     inherited
 }
 
@@ -260,9 +233,9 @@ mod tests {
             let pass: Vec<String> = pass.iter().map(|name| (*name).to_owned()).collect();
             inherited_from(own(), &pass).into_keys().collect::<Vec<_>>()
         };
-        assert_eq!(names(&[]), ["AWS_REGION", "PATH", "PYTHONUNBUFFERED"]);
+        assert_eq!(names(&[]), ["PATH", "PYTHONUNBUFFERED"]);
         let passed = names(&["AWS_ACCESS_KEY_ID", "RAFTGRID_DIR"]);
-        assert_eq!(passed, ["AWS_ACCESS_KEY_ID", "AWS_REGION", "PATH", "PYTHONUNBUFFERED"]);
+        assert_eq!(passed, ["AWS_ACCESS_KEY_ID", "PATH", "PYTHONUNBUFFERED"]);
     }
 
     #[test]

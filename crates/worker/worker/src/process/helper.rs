@@ -13,12 +13,14 @@ pub(crate) struct Helper<'a> {
     pub(crate) variables: Variables,
     /// It runs as the worker's user, also if tasks have another one.
     pub(crate) is_privileged: bool,
+    /// It runs no code of the task outside a container, and can't work in a sandbox.
+    pub(crate) is_engine: bool,
 }
 
 impl<'a> Helper<'a> {
     pub(crate) fn new(folder: &'a Path, words: &[&str]) -> Self {
         let argv = words.iter().map(|word| (*word).to_owned()).collect();
-        Self { argv, folder, variables: Variables::new(), is_privileged: false }
+        Self { argv, folder, variables: Variables::new(), is_privileged: false, is_engine: false }
     }
 }
 

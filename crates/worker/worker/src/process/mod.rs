@@ -4,6 +4,7 @@ pub(crate) mod attempt;
 pub mod confinement;
 pub(crate) mod container;
 pub(crate) mod control;
+mod ending;
 pub(crate) mod environment;
 pub(crate) mod failure_reason;
 pub(crate) mod gang;

@@ -36,6 +36,8 @@ use crate::holder::Holder;
 use crate::machine::engine::Engine;
 use crate::machine::task_user::TaskUser;
 use crate::machine::{gpus, offer, policy};
+use crate::sandbox::Sandbox;
+use crate::sandbox::plan::Plan;
 use crate::shared::Shared;
 use crate::table::{TaskContext, TaskFacts};
 
@@ -64,9 +66,13 @@ pub(crate) struct Staged {
     pub(crate) context: Arc<TaskContext>,
     /// Whether the program needs the packages of the worker's Python.
     pub(crate) is_python: bool,
+    /// Whether it is a trainer of a private job.
+    pub(crate) is_private: bool,
     /// The cache keeps them while this exists.
     pub(crate) inputs: Vec<Arc<Input>>,
     pub(crate) container: Option<Container>,
+    /// What the task sees. An engine of containers doesn't enter it, and hides more by itself.
+    pub(crate) sandbox: Option<Sandbox>,
     /// Keeps the virtual environment from being removed.
     _venv: Option<Venv>,
 }
@@ -149,7 +155,7 @@ impl<'a> Stage<'a> {
             self.enter_container(container, &folder, argv, &mut variables)?;
         }
         shared.table.insert(token, context.clone());
-        let is_python = plan.python().is_some() && container.is_none();
+        let sandbox = self.sandbox(&folder, &inputs, venv.as_ref());
         let _venv = venv;
         let staged = Staged {
             program,
@@ -157,12 +163,28 @@ impl<'a> Stage<'a> {
             folder,
             stdin,
             context,
-            is_python,
+            is_python: plan.python().is_some() && container.is_none(),
+            is_private: job.is_some_and(|job| job.get_spec().get_train().private),
             inputs,
             container,
+            sandbox,
             _venv,
         };
         Ok((staged, member))
+    }
+
+    /// `folder` is the working folder.
+    fn sandbox(
+        &self,
+        folder: &Path,
+        inputs: &[Arc<Input>],
+        venv: Option<&Venv>,
+    ) -> Option<Sandbox> {
+        let python = venv.map(|venv| PathBuf::from(venv.python()));
+        let venv = python.as_deref().and_then(|python| python.parent()?.parent());
+        let readable = Vec::from_iter(inputs.iter().map(|input| input.path.as_path()).chain(venv));
+        let writable = [self.folder, folder, &self.home.folder, &self.home.cache];
+        Some(self.home.plan.as_ref()?.with(&writable, &readable))
     }
 
     /// Returns the variables that the task starts from, and its interpreter.
@@ -187,7 +209,7 @@ impl<'a> Stage<'a> {
             .map_err(os_error("write the task's variables"))?;
         *argv = container.argv(std::mem::take(argv), folder, &file, self.user);
         *variables = match container.engine {
-            Engine::Podman => environment::inherited(&[]),
+            Engine::Podman => environment::for_podman(),
             Engine::Apptainer => self.shared.variables(self.home, self.user),
         };
         Ok(())
@@ -209,7 +231,8 @@ impl<'a> Stage<'a> {
             Workload::Torchrun(torchrun) => Some(torchrun.nproc_per_node.saturating_mul(nodes)),
             _ => None,
         };
-        let attempt = CheckpointAttempt { shared, lease, task, control, log, user };
+        let view = self.home.plan.as_ref().map(Plan::view);
+        let attempt = CheckpointAttempt { shared, lease, task, control, log, user, view };
         let copy_code = |target: &Path| self.fetch_bundle(control_plane, target).map(drop);
         let folder = CheckpointFolder::prepare(attempt, ranks, &copy_code)?;
         Member::join(attempt, folder).map(Some)

@@ -29,12 +29,7 @@ fn ended(world: &mut World, group: RetentionClass, ended_ms: u64, sequence: u64)
 fn old_jobs_and_tasks_are_deleted_when_it_is_time() {
     let mut world = World::settled();
     let now = world.now;
-    ended(
-        &mut world,
-        RetentionClass::RETENTION_TRAINING,
-        CLUSTER_MS - RETENTION_MS_DEFAULT + 60_000,
-        7,
-    );
+    ended(&mut world, RetentionClass::RETENTION_JOB, CLUSTER_MS - RETENTION_MS_DEFAULT + 60_000, 7);
     ended(
         &mut world,
         RetentionClass::RETENTION_TASK,
@@ -49,6 +44,20 @@ fn old_jobs_and_tasks_are_deleted_when_it_is_time() {
     assert_eq!(deleted(&world.at(due - 1)), None);
     assert_eq!(deleted(&world.at(due)), Some((vec![7], vec![9])));
     assert_eq!(deleted(&world.at(due + 1)), None, "one proposal at a time");
+}
+
+#[test]
+fn by_default_no_age_and_no_count_deletes_results() {
+    let mut world = World::settled();
+    let classes = [
+        RetentionClass::RETENTION_TRAINING,
+        RetentionClass::RETENTION_JOB_WITH_FILES,
+        RetentionClass::RETENTION_TASK_WITH_FILES,
+    ];
+    for (sequence, class) in (1..).zip(classes.repeat(RETENTION_MAX_DEFAULT + 1)) {
+        ended(&mut world, class, CLUSTER_MS - 2 * RETENTION_MS_DEFAULT, sequence);
+    }
+    assert_eq!(deleted(&world.step(vec![])), None);
 }
 
 #[test]

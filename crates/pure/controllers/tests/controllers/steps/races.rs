@@ -331,6 +331,8 @@ fn a_user_cannot_delay_the_expiry_of_a_lease_by_changing_the_priority() {
 #[test]
 fn an_old_job_that_has_run_again_is_not_deleted() {
     let mut leader = Leader::new();
+    let version = raftgrid_state_machine::CLUSTER_VERSION;
+    leader.ok(Kind::set_cluster_version(SetClusterVersion { version, ..Default::default() }));
     leader.ok(job(|spec| spec.mut_array().count = 1));
     let next = |generation| {
         let job_id = "j".into();

@@ -33,7 +33,11 @@ impl World {
         world.put(
             Table::Meta,
             vec![0],
-            &MetaRow { cluster_time_ms: CLUSTER_MS, ..MetaRow::default() },
+            &MetaRow {
+                cluster_time_ms: CLUSTER_MS,
+                cluster_version: raftgrid_state_machine::CLUSTER_VERSION,
+                ..MetaRow::default()
+            },
         );
         world
     }

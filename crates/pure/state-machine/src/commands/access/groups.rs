@@ -6,11 +6,7 @@
 //! * A task, job or schedule reserves the ids and names that begin with its own id and a slash.
 
 use raftgrid_proto::groups::group_of;
-use raftgrid_proto::v1::{
-    CancelJob, CancelTask, Command_oneof_kind as Kind, DeleteSchedule, FireSchedule, JobSpec,
-    Outcome, PauseSchedule, RemoveJob, RequeueTask, ResumeJob, ResumeTask, RetryElements,
-    RetryTask, ScaleJob, SetPriority, StopJob, SuspendTask, TaskSpec,
-};
+use raftgrid_proto::v1::{JobSpec, Outcome, TaskSpec};
 
 use crate::commands::artifacts::artifact_use;
 use crate::commands::jobs::job_types::TRAIN;
@@ -210,34 +206,4 @@ pub(crate) fn reserved_for<'a>(
         }
     }
     Ok(None)
-}
-
-/// Refuses a submitter or task that changes an object of another group. The API has checked that on
-/// older rows, and another group may have taken the id since.
-pub(crate) fn check_target(machine: &Machine<'_>, kind: &Kind) -> Result<(), Fault> {
-    if !machine.confined {
-        return Ok(());
-    }
-    let group = group_of(machine.principal);
-    match kind {
-        Kind::cancel_task(CancelTask { task_id, .. })
-        | Kind::retry_task(RetryTask { task_id, .. })
-        | Kind::suspend_task(SuspendTask { task_id, .. })
-        | Kind::resume_task(ResumeTask { task_id, .. })
-        | Kind::requeue_task(RequeueTask { task_id, .. })
-        | Kind::set_priority(SetPriority { task_id, .. }) => check_task(machine, group, task_id),
-        Kind::cancel_job(CancelJob { job_id, .. })
-        | Kind::resume_job(ResumeJob { job_id, .. })
-        | Kind::scale_job(ScaleJob { job_id, .. })
-        | Kind::stop_job(StopJob { job_id, .. })
-        | Kind::remove_job(RemoveJob { job_id, .. })
-        | Kind::retry_elements(RetryElements { job_id, .. }) => check_job(machine, group, job_id),
-        Kind::delete_schedule(DeleteSchedule { schedule_id, .. })
-        | Kind::pause_schedule(PauseSchedule { schedule_id, .. })
-        | Kind::fire_schedule(FireSchedule { schedule_id, .. }) => {
-            check_schedule(machine, group, schedule_id)
-        }
-        Kind::remove_artifact(command) => check_artifact(machine, group, &command.artifact),
-        _ => Ok(()),
-    }
 }

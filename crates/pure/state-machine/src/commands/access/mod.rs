@@ -2,5 +2,6 @@
 
 pub(crate) mod group_quotas;
 pub(crate) mod groups;
+pub(crate) mod owners;
 pub(crate) mod secrets;
 pub(crate) mod tokens;

@@ -35,7 +35,7 @@ pub use raftgrid_proto::shard_states::SHARD_STATE_KIND;
 pub const UPDATE_KIND: &str = "update";
 /// The kinds of artifacts that tasks store under their own ids.
 pub(crate) const CHECKPOINT_KIND: &str = "checkpoint";
-pub(crate) const OUTPUT_KIND: &str = "output";
+pub(crate) use raftgrid_proto::outputs::OUTPUT_KIND;
 
 /// The first phase, or the second one if the command says `confirmed`.
 pub(crate) fn delete(machine: &mut Machine<'_>, command: &DeleteArtifact) -> Handled {

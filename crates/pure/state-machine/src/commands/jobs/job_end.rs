@@ -56,6 +56,11 @@ pub(crate) fn halt(
     stop_tasks(machine, job_sequence, "the job is paused", true)
 }
 
+/// Makes the files of a job's tasks its outputs. The caller writes the job.
+pub(crate) fn name_outputs(machine: &mut Machine<'_>, row: &mut JobRow) -> Result<(), Fault> {
+    Outputs::of_job(&machine.rows, row)?.fix(machine, row.mut_job())
+}
+
 fn has_snapshot(machine: &Machine<'_>, row: &JobRow) -> Result<bool, Fault> {
     let checkpoints = read::checkpoints_of_job(&machine.rows, row)?;
     Ok(checkpoints.is_some_and(|row| row.get_status().version > 0))

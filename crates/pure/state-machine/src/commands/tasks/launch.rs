@@ -21,7 +21,7 @@ use crate::gpus;
 use crate::keys;
 use crate::limits::ASSIGNMENTS_MAX;
 use crate::machine::Machine;
-use crate::predicates::{eligible, has_room, supports_type};
+use crate::predicates::{has_room, is_assignable, supports_type};
 use crate::quota::within_quota;
 use crate::read;
 use crate::reply::{invalid, precondition, refuse};
@@ -261,7 +261,7 @@ fn assign_one(
         )));
     }
     let node = lookup::node(machine, node_id)?;
-    eligible(task, node.get_node())
+    is_assignable(task, node.get_node())
         .and_then(|()| supports_type(task, node.get_node()))
         .and_then(|()| has_room(task, node.get_node()))
         .map_err(|why| precondition(format!("node {node_id} cannot take task {task_id}: {why}")))?;

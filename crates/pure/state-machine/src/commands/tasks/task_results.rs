@@ -7,8 +7,8 @@ use raftgrid_proto::exit_code;
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::{ID_BYTES_MAX, RESULT_BYTES_MAX};
 use raftgrid_proto::v1::{
-    Assign, Assignment, CommandReply, ExpireLease, LastReport, Outcome, Phase, ReportResult,
-    StopFor, TaskRow, TaskStatus,
+    Assign, Assignment, CommandReply, ExpireLease, JobRow, LastReport, Outcome, Phase,
+    ReportResult, StopFor, TaskRow, TaskStatus,
 };
 
 use super::lifecycle::{Interruption, complete, interrupt, stopped, user_failure};
@@ -22,8 +22,10 @@ use crate::error::{Fault, Handled};
 use crate::limits::{NODE_FAILURES_FREE, NOTE_BYTES_MAX};
 use crate::machine::Machine;
 use crate::reply::{invalid, stale_lease};
-use crate::text_limits::{check_bytes, hash_parts};
-use crate::views;
+use crate::tables::JobTable;
+use crate::text_limits::{check_bytes, cut, hash_parts};
+use crate::versions::OWNERS_AND_RESULTS;
+use crate::{read, views};
 
 /// Returns the digest of a report that was sent without one: a SHA-256 of the final status and the
 /// result. A repeated report gets the same reply.
@@ -112,6 +114,7 @@ pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handl
     let log_artifact = reported_artifact(machine, &row, &command.log_artifact)?;
     attempts::logged(&mut row, &log_artifact);
     attempts::measured(&mut row, command.measurement.as_ref());
+    note_kept_files(machine, &mut row, &command.kept_folder)?;
     verifications::note_end(machine, &row)?;
     if restarts {
         restart_in_place(machine, row)?;
@@ -121,6 +124,23 @@ pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handl
         record_failure(machine, row, command)?;
     }
     Ok(reply)
+}
+
+/// Records where the attempt has left files. That keeps its task and its job from expiring.
+fn note_kept_files(
+    machine: &mut Machine<'_>,
+    row: &mut TaskRow,
+    folder: &str,
+) -> Result<(), Fault> {
+    if folder.is_empty() || machine.meta.cluster_version < OWNERS_AND_RESULTS {
+        return Ok(());
+    }
+    let task = row.mut_task();
+    task.kept_files = cut(&format!("{}:{folder}", task.assigned_node_id));
+    if let Some(job_row) = read::job(&machine.rows, row.job_sequence)? {
+        JobTable::put(machine, JobRow { has_kept_files: true, ..job_row });
+    }
+    Ok(())
 }
 
 /// Starts the next attempt of a trainer on the same node, so that no other job gets its slot. If

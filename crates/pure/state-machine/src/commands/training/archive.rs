@@ -61,7 +61,7 @@ pub(crate) fn create(
 }
 
 /// Adds a round that was committed.
-pub(super) fn add_round(
+pub(crate) fn add_round(
     machine: &mut Machine<'_>,
     job_row: &JobRow,
     round: &RoundRow,
@@ -80,6 +80,7 @@ pub(super) fn add_round(
         expected: round.accepted.max(RoundPolicy::from_job(job_row).least(round)),
         update_digest: round.update_digest.clone(),
         chain_hash: round.chain_hash.clone(),
+        is_migrated: round.is_migrated,
         ..LedgerRound::default()
     };
     machine.put(Table::ArchivedRound, keys::pair(job_row.archive, round.round), &row);

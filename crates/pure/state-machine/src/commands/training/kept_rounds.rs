@@ -234,6 +234,22 @@ fn delete(
     artifacts(row).try_for_each(|id| end_reference(machine, &id.to_string(), reference))
 }
 
+/// Deletes the rounds that need one of these artifacts. The job's origin stays, because the ledger
+/// begins there. The caller writes the job.
+pub(crate) fn delete_those_with(
+    machine: &mut Machine<'_>,
+    job_row: &mut JobRow,
+    artifact_ids: &BTreeSet<u64>,
+) -> Result<(), Fault> {
+    for round in [without_origin(job_row), job_row.incomplete_rounds.clone()].concat() {
+        let row = get(machine, job_row, round)?;
+        if artifacts(&row).any(|id| artifact_ids.contains(&id)) {
+            delete(machine, job_row, &row)?;
+        }
+    }
+    Ok(())
+}
+
 /// Deletes rounds of a job until they had `left` artifacts. Returns whether all are gone.
 pub(crate) fn remove(
     machine: &mut Machine<'_>,

@@ -112,7 +112,7 @@ fn commit_uploaded(machine: &mut Machine<'_>, command: &CommitModel) -> Result<A
 }
 
 /// Commits the update of the round. Returns how it makes the next model and state.
-fn commit_update(
+pub(crate) fn commit_update(
     machine: &mut Machine<'_>,
     command: &CommitModel,
     job_row: &JobRow,
@@ -207,7 +207,7 @@ fn set_combine(job_row: &mut JobRow, command: &CommitModel) -> Result<(), Fault>
     Ok(())
 }
 
-fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: JobRow) -> Handled {
+fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, job_row: JobRow) -> Handled {
     let job = job_row.get_job();
     require_running(job.phase, &command.job_id)?;
     if command.version != job.rounds_committed + 1 {
@@ -217,7 +217,7 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
     let mut round = read::round(&machine.rows, job_row.sequence, command.version - 1)?
         .filter(|round| round.phase == RoundPhase::ROUND_SEALED)
         .ok_or_else(|| precondition(format!("round {} is not sealed", command.version - 1)))?;
-    let mut contributions = read::contributions(&machine.rows, job_row.sequence, round.round)?;
+    let contributions = read::contributions(&machine.rows, job_row.sequence, round.round)?;
     confirmations::record_known_model(machine, &mut round, &contributions)?;
     check_inputs(command, &job_row, &round, &contributions)?;
     if command.optimizer_state_artifact == command.model_artifact {
@@ -225,14 +225,33 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
     }
     let lineage = commit_update(machine, command, &job_row, &round)?;
     let (model, state) = commit_model_and_state(machine, command, &lineage)?;
+    round.update_parts = lineage.update_parts;
+    record_round(machine, command, job_row, CommittedRound { round, contributions, model, state })
+}
 
+/// A round that has passed all checks, with its committed results.
+pub(crate) struct CommittedRound {
+    pub(crate) round: RoundRow,
+    pub(crate) contributions: Vec<ContributionRow>,
+    pub(crate) model: ArtifactRow,
+    pub(crate) state: ArtifactRow,
+}
+
+/// Enters the round into the ledger, and advances the job.
+pub(crate) fn record_round(
+    machine: &mut Machine<'_>,
+    command: &CommitModel,
+    mut job_row: JobRow,
+    committed: CommittedRound,
+) -> Handled {
+    let CommittedRound { mut round, mut contributions, model, state } = committed;
+    let job = job_row.get_job();
     round.phase = RoundPhase::ROUND_COMMITTED;
     round.inputs_hash = command.inputs_hash.clone();
     round.bundle_digest = job.get_spec().bundle_digest.clone();
     round.chain_hash =
         chain_hash(&job.ledger_hash, &command.inputs_hash, &command.update_digest).to_vec();
     round.update_digest = command.update_digest.clone();
-    round.update_parts = lineage.update_parts;
     round.metrics_json = command.metrics_json.clone();
     round.committed_at_ms = machine.now_ms();
     round.committed_position = machine.position.get();

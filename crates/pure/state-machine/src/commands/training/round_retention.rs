@@ -104,7 +104,7 @@ pub(super) fn models_of_replays(machine: &Machine<'_>, job_row: &JobRow) -> Resu
 
 /// Deletes the gradients of the oldest round that is kept, its update, and the optimizer state that
 /// is needed only to compute that round again. The last two stay while a lineage needs them.
-fn release_round(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<(), Fault> {
+pub(crate) fn release_round(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<(), Fault> {
     let round = job_row.retained_from_round;
     for contribution in read::contributions(&machine.rows, job_row.sequence, round)? {
         if contribution.artifact_id != 0 {

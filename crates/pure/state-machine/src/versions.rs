@@ -1,0 +1,11 @@
+//! The cluster versions. Each is also the number of a format of what the cluster stores.
+
+/// From this version on, a job belongs to its user, and a job with results has a class of its own
+/// in the table `Retention`.
+pub const OWNERS_AND_RESULTS: u64 = 2;
+
+/// The newest cluster version that this binary knows.
+///
+/// The feature `next-version` adds an artificial one, so that tests can upgrade a cluster.
+pub const CLUSTER_VERSION: u64 =
+    if cfg!(feature = "next-version") { crate::next_version::SINCE } else { OWNERS_AND_RESULTS };

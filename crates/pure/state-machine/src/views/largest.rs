@@ -1,0 +1,51 @@
+//! What takes the most space, for a user who must delete something.
+
+use std::collections::BTreeMap;
+
+use raftgrid_proto::v1::{ArtifactRow, ArtifactState};
+
+use super::is_in_group;
+use crate::read;
+use crate::rows::{Rows, RowsError, Table};
+
+/// Returns up to `count` jobs, tasks and other artifacts of a group with their bytes, the largest
+/// first. Each is a phrase such as `job digits`. This reads the rows of all artifacts.
+pub fn largest(
+    rows: &dyn Rows,
+    group: Option<&str>,
+    count: usize,
+) -> Result<Vec<(String, u64)>, RowsError> {
+    let mut stored = BTreeMap::new();
+    let mut snapshots = Vec::new();
+    read::each(rows, Table::Artifact, &[], &[], |row: ArtifactRow| {
+        let has_files = row.state == ArtifactState::ARTIFACT_COMMITTED && !row.has_lineage();
+        if has_files && is_in_group(&row.principal, group) {
+            let name = row.names.first().map_or(&row.name, |it| &it.name).clone();
+            snapshots.extend(row.chunks.iter().map(|chunk| (*chunk, row.artifact_id)));
+            stored.insert(row.artifact_id, (row.job_id, name, row.total_bytes));
+        }
+        true
+    })?;
+    let snapshot_of: BTreeMap<u64, u64> = snapshots.into_iter().collect();
+    let mut sums = BTreeMap::<String, u64>::new();
+    for (id, (_, _, bytes)) in &stored {
+        let (job_id, name, _) = &stored[snapshot_of.get(id).unwrap_or(id)];
+        *sums.entry(owner(rows, *id, job_id, name)?).or_default() += bytes;
+    }
+    let mut all = Vec::from_iter(sums);
+    all.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
+    all.truncate(count);
+    Ok(all)
+}
+
+/// Names what a user deletes to be rid of an artifact.
+fn owner(rows: &dyn Rows, id: u64, job_id: &str, name: &str) -> Result<String, RowsError> {
+    let first_part = name.split_once('/').map_or(job_id, |(first, _)| first);
+    Ok(if read::job_by_id(rows, first_part)?.is_some() {
+        format!("job {first_part}")
+    } else if name.is_empty() {
+        format!("artifact {id}")
+    } else {
+        format!("artifact {name}")
+    })
+}
