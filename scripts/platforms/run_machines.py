@@ -87,6 +87,7 @@ def second_machine(first: Machine, second: Machine) -> None:
     training.continues("without the second machine")
     second.run(f"rm -r .local/share/raftgrid; {join}")
     check("2 of 2 healthy" in first.run(status), "the line works again after the loss of a disk")
+    check(len(first.gridctl("member ls")) == 2, "the new replica has replaced the lost one")
     first.crash()
     first.run("gridctl up")
     training.continues("when the first machine is back")
@@ -95,8 +96,7 @@ def second_machine(first: Machine, second: Machine) -> None:
 
 def three_replicas(first: Machine, second: Machine, third: Machine) -> None:
     third.install_wheel()
-    for machine in second, third:
-        machine.run(first.run("gridctl member invite"))
+    third.run(first.run("gridctl member invite"))
     training = Training(first, "replicated", trainers=3)
     for lost, observer in (first, third), (second, third), (third, second):
         lost.crash()

@@ -3,7 +3,7 @@
 set -eu
 show_logs() {
   journalctl --no-pager -n 15 -u controld -u workerd
-  tail /{root,home/*}/.local/share/raftgrid/log
+  tail /{root,home/*}/.local/share/raftgrid/*log
 }
 trap 'show_logs; sleep 1' ERR
 ok() { echo "ok   $1"; }
@@ -43,6 +43,7 @@ systemctl stop controld
 # `systemd.run` starts no logind by itself.
 systemctl start dbus systemd-logind
 gridctl logout
+export NCCL_DEBUG='a "b" $c' HF_TOKEN=private
 line=$(gridctl up --service --preset wan --address 127.0.0.1 --python python3 |
   grep '^gridctl join')
 useradd --create-home anna
@@ -51,16 +52,24 @@ systemctl start "user@$(id -u anna)"
 as_anna() { runuser -u anna -- env HOME=/home/anna "XDG_RUNTIME_DIR=/run/user/$(id -u anna)" "$@"; }
 # shellcheck disable=SC2086
 as_anna $line --service --name anna --ports 1025,1026,1027 --python python3
-systemctl is-enabled raftgrid
+systemctl is-enabled raftgrid raftgrid-replica
 as_anna systemctl --user is-enabled raftgrid
 ok 'root and a user have a service that starts at boot'
-systemctl kill --signal KILL raftgrid
+[ "$(gridctl task run --require node!=anna -- sh -c 'echo "$NCCL_DEBUG$HF_TOKEN"')" = "$NCCL_DEBUG" ]
+[ "$(gridctl task run --require node=anna -- sh -c 'ulimit -n')" -gt 1024 ]
+ok 'a service keeps the variables that tasks inherit, and may open many files'
+for home in /root /home/anna; do
+  gridctl task run --max-retries 0 --require "node$([ $home = /root ] && echo !)=anna" -- \
+    sh -c "! cat $home/.local/share/raftgrid/secrets.key"
+done
+ok 'its tasks do not read its keys'
+systemctl kill --signal KILL raftgrid raftgrid-replica
 as_anna systemctl --user kill --signal KILL raftgrid
 [ "$(gridctl --timeout 5m task run --max-retries 3 --require node=anna id -un)" = anna ]
 ok 'both come back after a crash'
 as_anna gridctl down
 gridctl down
-[ ! -e /etc/systemd/system/raftgrid.service ]
+[ -z "$(find /etc/systemd/system -name 'raftgrid*.service')" ]
 [ -z "$(pidof controld workerd)" ]
 ok 'down ends them, and removes the unit'
 echo 'all units work'

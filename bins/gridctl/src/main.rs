@@ -35,7 +35,8 @@ fn run(parsed: Parsed<Cli>) -> Result<()> {
     match parsed {
         Parsed::Run(cli) => {
             let Cli { global, command } = *cli;
-            command.run(&Context::new(global))
+            let context = Context::new(global);
+            command.run(&context).map(|()| context.finish())
         }
         Parsed::Text(text) => {
             output::line(text);

@@ -24,6 +24,9 @@ const NOT_RUN: &[&str] = &[
     "chmod ",
     "chown ",
     "systemctl ",
+    // ml-code/tests/test_lab_upkeep.py runs them.
+    "gridctl cluster recover --yes",
+    "gridctl up --restore ",
     // They need another machine, a bucket or GPUs.
     "aws ",
     "gridctl flower run my-app",
@@ -487,15 +490,18 @@ fn replace_a_replica(session: &mut Session) {
     });
 }
 
+/// ml-code/tests/integrations/test_readme_lab.py also runs the training.
 fn readme(session: &mut Session) {
     let line = session.up();
     session.join(&line);
+    session.run("gridctl user add");
+    session.run("gridctl login");
+    session.take("gridctl artifact get");
 }
 
 fn deploy(session: &mut Session) {
-    session.up();
-    let for_replica = session.run("gridctl member invite");
-    session.join(&for_replica);
+    let line = session.up();
+    session.join(&line);
     let for_workers = session.run("gridctl node invite");
     session.start_machine(&for_workers);
     session.run("gridctl status");

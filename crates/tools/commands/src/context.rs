@@ -2,11 +2,13 @@
 
 use std::sync::OnceLock;
 
+use parking_lot::Mutex;
 use raftgrid_client::{Client, ClientConfig};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::Output;
 
 use crate::access::lookup;
+use crate::access::replica_list::Refresher;
 use crate::global_options::Global;
 
 // Types that are flattened into a command have no doc comment: structopt would print it as the help
@@ -18,12 +20,13 @@ pub struct Context {
     pub output: Output,
     /// Kept, because the access file may come from standard input.
     config: OnceLock<ClientConfig>,
+    refreshers: Mutex<Vec<Refresher>>,
 }
 
 impl Context {
     pub fn new(global: Global) -> Self {
         let output = Output::from_flag(global.output.as_deref());
-        Self { global, output, config: OnceLock::new() }
+        Self { global, output, config: OnceLock::new(), refreshers: Mutex::default() }
     }
 
     fn config(&self) -> Result<ClientConfig> {
@@ -41,7 +44,20 @@ impl Context {
 
     /// Returns a client of the cluster. It connects with the first call.
     pub fn client(&self) -> Result<Client> {
-        connect(self.config()?, &self.global)
+        let client = connect(self.config()?, &self.global)?;
+        // Without TLS, it is a dev cluster. Endpoints that the user has named stay the only ones.
+        if client.config().trust.is_some() && self.global.given_endpoints()?.is_none() {
+            let mut refreshers = self.refreshers.lock();
+            // A command that repeats its work, such as a backup, makes a new client each time.
+            refreshers.truncate(1);
+            refreshers.push(Refresher::start(client.clone(), lookup::path(&self.global)));
+        }
+        Ok(client)
+    }
+
+    /// Call it after a command that has succeeded. It adds new replicas to the access file.
+    pub fn finish(&self) {
+        self.refreshers.lock().first().into_iter().for_each(Refresher::refresh_now);
     }
 
     /// Like `client`, but it knows only this replica.

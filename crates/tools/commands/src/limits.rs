@@ -19,6 +19,8 @@ pub(crate) const SURVEY_PAGES_MAX: usize = 10;
 /// The line that the first `gridctl up` prints admits so many workers, for so long.
 pub(crate) const FIRST_INVITATION_USES: u32 = 32;
 pub(crate) const FIRST_INVITATION_HOURS: u64 = 24;
+/// That line makes replicas until the cluster has so many.
+pub(crate) const REPLICAS_WANTED: usize = 3;
 /// How long `gridctl join` tries its first call. Longer than an election with the preset `wan`.
 pub(crate) const JOIN_CHECK_TIMEOUT: Duration = Duration::from_secs(12);
 /// A port that accepts no connection for so long counts as blocked.
@@ -30,6 +32,14 @@ pub(crate) const JOIN_NAME_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) const MACHINE_READY_TIMEOUT: Duration = Duration::from_secs(40);
 /// How long a new replica may take to get the cluster's state.
 pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// How long one call waits for a change of the members. An interrupt takes effect after it.
+pub(crate) const MEMBER_CHANGE_ATTEMPT: Duration = Duration::from_secs(2);
+/// How long a command may ask for the addresses of the replicas. That delays its end.
+pub(crate) const MEMBERS_TIMEOUT: Duration = Duration::from_millis(300);
+/// When a command that still runs first asks for them, and how often after that.
+pub(crate) const MEMBERS_FIRST_PAUSE: Duration = Duration::from_secs(1);
+pub(crate) const MEMBERS_PAUSE: Duration = Duration::from_secs(30);
+pub(crate) const LOGIN_ENDPOINTS_MAX: usize = 16;
 /// Time between SIGTERM and SIGKILL of a machine's process, as in its unit.
 pub(crate) const MACHINE_STOP_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const MACHINE_POLL_PAUSE: Duration = Duration::from_millis(50);

@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io::Write;
-use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -20,6 +19,7 @@ use raftgrid_terminal::output::{Output, line};
 use serde_json::{Value, json};
 use structopt::StructOpt;
 
+use super::replica_list::client_addresses;
 use super::token::{expiry, token_json};
 use crate::context::Context;
 use crate::machine::line as join_line;
@@ -226,11 +226,7 @@ fn issue(
 /// Returns an access file without a token. The client's own endpoints may work only on this
 /// machine.
 pub(crate) fn cluster_file(client: &Client) -> Result<AccessFile> {
-    let is_all_interfaces =
-        |address: &str| address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified());
-    let addresses = client.members()?.into_iter().map(|member| member.client_address);
-    let endpoints: Vec<String> =
-        addresses.filter(|it| !it.is_empty() && !is_all_interfaces(it)).collect();
+    let endpoints = client_addresses(&client.members()?);
     if endpoints.is_empty() {
         let hint = "set advertise_address in the settings of controld";
         return Err(Failure::new(

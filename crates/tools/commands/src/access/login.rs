@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use raftgrid_client::{AccessFile, Client};
+use raftgrid_client::AccessFile;
 use raftgrid_local_cluster::state::absolute;
 use raftgrid_proto::groups::{group_of, key_prefix};
 use raftgrid_proto::v1::{AccessRole, CallerIdentity, ProofKind};
@@ -16,7 +16,6 @@ use raftgrid_terminal::output::{Output, word};
 use serde_json::{Value, json};
 use structopt::StructOpt;
 
-use super::issue::cluster_file;
 use super::lookup;
 use super::token::expiry;
 use crate::context::{Context, connect};
@@ -80,22 +79,6 @@ pub(crate) fn keep_unless_taken(source: &Path, output: Output) -> Result<()> {
         return Ok(());
     }
     store(&path, &file).map_err(|error| failed("write", &path, &error))
-}
-
-/// Adds the replicas that have joined since the login, if that is for the client's cluster. Later
-/// commands then work without the first replicas. After a failure, the login stays as it is.
-pub(crate) fn remember_replicas(client: &Client) {
-    let Some(path) = lookup::login_path() else { return };
-    let Ok(mut login) = AccessFile::read(&path) else { return };
-    if login.trust.is_none() || login.trust != client.config().trust {
-        return;
-    }
-    let Ok(mut cluster) = cluster_file(client) else { return };
-    cluster.endpoints.retain(|endpoint| !login.endpoints.contains(endpoint));
-    if !cluster.endpoints.is_empty() {
-        login.endpoints.append(&mut cluster.endpoints);
-        let _may_be_read_only = store(&path, &login);
-    }
 }
 
 fn check_is_user(identity: &CallerIdentity) -> Result<()> {

@@ -4,5 +4,6 @@ pub mod group;
 pub mod issue;
 pub mod login;
 pub(crate) mod lookup;
+pub(crate) mod replica_list;
 pub mod token;
 pub mod usage;

@@ -50,6 +50,9 @@ impl Report {
         let mut gaps = Gaps::default();
         client.job_ledger(name, 0..answer.rounds_committed, |round| {
             ledger.add(&round);
+            if round.is_migrated && round.entries.is_empty() {
+                return;
+            }
             acks.add(&answer, &round);
             causes.add(&answer, &round);
             gaps.add(answer.shard_rounds.len() as u32, &round);

@@ -54,7 +54,7 @@ pub struct Source {
 }
 
 impl Source {
-    fn identities(&self) -> Result<Vec<Box<dyn Identity>>> {
+    pub(crate) fn identities(&self) -> Result<Vec<Box<dyn Identity>>> {
         self.identity.as_deref().map_or(Ok(Vec::new()), keys::identities)
     }
 }
@@ -167,8 +167,12 @@ pub(super) fn verify(context: &Context, source: &Source) -> Result<()> {
 pub(super) fn restore(context: &Context, command: &Restore) -> Result<()> {
     keep_new_files_private();
     let members = bootstrap_members(&command.peers)?;
-    let cluster =
-        NewCluster { name: &command.cluster_name, members: &members, into: &command.into };
+    let cluster = NewCluster {
+        name: &command.cluster_name,
+        members: &members,
+        into: &command.into,
+        continues: false,
+    };
     let restored =
         cluster.restore(&command.source.backup, &command.source.identities()?, context.output)?;
     report_restore(context, command, &members, &restored);
@@ -239,13 +243,17 @@ fn report_restore(
         "leases_ended": state.leases_ended, "state_digest": hex::encode(&state.digest),
         "directories": directories,
     });
-    let sentence = format!(
+    output.done(restored_sentence(restored), &json);
+}
+
+pub(crate) fn restored_sentence(restored: &RestoredCluster) -> String {
+    let RestoredCluster { manifest, state, .. } = restored;
+    format!(
         "restored cluster {} up to index {}, with {} artifacts; {} tasks that ran at that time \
          will run again",
         manifest.cluster_id,
         manifest.index,
         manifest.artifacts.len(),
         state.leases_ended
-    );
-    output.done(sentence, &json);
+    )
 }

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use indicatif::HumanBytes;
-use raftgrid_proto::v1::{Eligibility, Node, NodeStatus, StateResponse};
+use raftgrid_proto::node_labels::{ONLY_BECAUSE, ONLY_FOR};
+use raftgrid_proto::v1::{Eligibility, Member, Node, NodeStatus, StateResponse};
 use serde::Serialize;
 
 use super::survey::{Metrics, Replica, Survey, Training};
@@ -169,7 +170,8 @@ fn replicas(survey: &Survey) -> Vec<Finding> {
             ),
             Err(cause) => problem(
                 format!("{name} doesn't answer ({cause})"),
-                "start it and read its log; if it is lost for good, gridctl member replace",
+                "start it and read its log; if it is lost for good, gridctl member invite for a \
+                 new one, and then gridctl member rm",
             ),
             Ok(state) if is_non_member(state.node_id) => problem(
                 format!("{name} is not a member"),
@@ -200,19 +202,24 @@ fn replicas(survey: &Survey) -> Vec<Finding> {
 
 fn redundancy(survey: &Survey) -> Vec<Finding> {
     let Ok(members) = &survey.members else { return Vec::new() };
-    let voters = members.iter().filter(|member| member.role != "learner").count();
+    let voters = voters(members);
     let spare = voters.saturating_sub(1) / 2;
-    vec![match redundancy_warning(voters) {
+    vec![match redundancy_warning(members) {
         Some(text) => warning(text, "gridctl member invite"),
         None => ok(format!("{spare} of the {voters} replicas may be away")),
     }]
 }
 
-/// Says what a cluster with so few voters lacks.
-pub(crate) fn redundancy_warning(voters: usize) -> Option<String> {
-    let when = match voters {
-        1 => "with one replica, a training waits while that machine is away",
-        2 => "with two replicas, a training waits while either machine is away",
+fn voters(members: &[Member]) -> usize {
+    members.iter().filter(|member| member.role != "learner").count()
+}
+
+/// Says what a cluster with so few replicas lacks.
+pub(crate) fn redundancy_warning(members: &[Member]) -> Option<String> {
+    let when = match (voters(members), members.len()) {
+        (1, 1) => "with one replica, all is lost with that machine's disk",
+        (1, _) => "the second replica keeps a copy, but a training waits while the first is away",
+        (2, _) => "with two replicas, a training waits while either machine is away",
         _ => return None,
     };
     Some(format!("{when}; three replicas avoid this"))
@@ -453,6 +460,15 @@ fn workers(survey: &Survey) -> Vec<Finding> {
             format!("{} can't train: it has no Python with the package raftgrid", node.node_id),
             "install the wheel there, and name that Python with --python",
         ));
+    }
+    for node in &nodes.rows {
+        let label = |key| node.labels.iter().find(|it| it.key == key).map(|it| &it.value);
+        if let Some((owner, why)) = label(ONLY_FOR).zip(label(ONLY_BECAUSE)) {
+            findings.push(warning(
+                format!("{} runs only the tasks of {owner}: {why}", node.node_id),
+                "allow user namespaces there, or use Linux 5.19 or newer with Landlock",
+            ));
+        }
     }
     if nodes.truncated {
         findings.push(unknown(

@@ -215,7 +215,7 @@ fn what_a_working_cluster_lacks_is_a_warning() {
         assert!(with_status(&survey, Status::Problem).is_empty());
         assert!(judge(&survey).iter().any(|check| check.finding.contains(words)), "{words}");
     };
-    warns("redundancy", "waits while that machine is away; three replicas avoid this", &|it| {
+    warns("redundancy", "lost with that machine's disk; three replicas avoid this", &|it| {
         it.replicas.truncate(1);
         it.members.as_mut().expect("they are listed").truncate(1);
     });

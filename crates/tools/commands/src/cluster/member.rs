@@ -17,7 +17,7 @@ pub enum Member {
     Ls,
     /// Print a line that makes another machine a replica
     Invite(Invite),
-    /// Add a replica that you have started by hand; it votes when it has caught up
+    /// Add a replica that you have started by hand; it votes when three have caught up
     Add(Replica),
     /// Let a replica vote
     Promote(Replica),

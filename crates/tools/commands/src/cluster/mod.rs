@@ -16,7 +16,7 @@ use std::path::PathBuf;
 
 use raftgrid_base::hex;
 use raftgrid_proto::v1::{
-    LeaderRequest, LeadershipTransferRequest, SnapshotRequest, StateResponse,
+    LeaderRequest, LeadershipTransferRequest, MembersRequest, SnapshotRequest, StateResponse,
 };
 use raftgrid_rpc::methods as rpc;
 use raftgrid_terminal::failure::{Failure, Result};
@@ -26,6 +26,7 @@ use structopt::StructOpt;
 
 use crate::access::issue::{self, Destination};
 use crate::context::Context;
+use crate::limits::SURVEY_TIMEOUT;
 
 #[derive(Debug, StructOpt)]
 pub enum Cluster {
@@ -59,7 +60,7 @@ pub enum Cluster {
     },
     /// Restore a backup into a scratch directory, and check it (offline)
     VerifyBackup(backup::Source),
-    /// Make data directories for a new cluster from a backup (offline)
+    /// Make data directories from a backup, for replicas that you start by hand (offline)
     Restore(backup::Restore),
     /// Let one replica continue alone after the majority is lost for good (offline)
     Recover(recover::Recover),
@@ -81,7 +82,10 @@ pub fn run(context: &Context, command: Cluster) -> Result<()> {
         Cluster::BackupKey { identity } => backup::generate_key(context, &identity),
         Cluster::VerifyBackup(source) => backup::verify(context, &source),
         Cluster::Restore(args) => backup::restore(context, &args),
-        Cluster::Recover(args) => recover::run(context, &args),
+        Cluster::Recover(args) => match args.data_dir.as_deref().zip(args.node_id) {
+            Some((data_dir, node_id)) => recover::run(context, data_dir, node_id, args.yes),
+            None => crate::machine::recover::run(context, args.yes),
+        },
         Cluster::Certs(args) => certs::run(context, &args),
         Cluster::Access(destination) => issue::without_token(context, &destination),
     }
@@ -133,7 +137,14 @@ fn snapshot(context: &Context) -> Result<()> {
 /// Asks each replica for its state. Fails if no majority answers.
 fn status(context: &Context) -> Result<()> {
     exit_on_interrupt();
-    let states = survey::ask_states(&context.client()?)?;
+    let client = context.client()?;
+    let mut states = survey::ask_states(&client)?;
+    let has_leader =
+        states.iter().any(|(_, state)| state.as_ref().is_ok_and(|it| it.role == "leader"));
+    let members = has_leader
+        .then(|| client.call_once(&rpc::CLUSTER_MEMBERS, &MembersRequest::new(), SURVEY_TIMEOUT));
+    let members = members.and_then(|it| it.ok()).unwrap_or_default().members;
+    survey::drop_former_members(context, &members, &mut states);
     let mut rows = Vec::new();
     let mut items = Vec::new();
     let mut answered = 0;
@@ -166,7 +177,8 @@ fn status(context: &Context) -> Result<()> {
             state.node_id
         ));
     }
-    if answered * 2 > states.len() {
+    // A leader needs no learner.
+    if !members.is_empty() || answered * 2 > states.len() {
         return Ok(());
     }
     let cause = format!("{answered} of {} replicas answer, which is not a majority", states.len());

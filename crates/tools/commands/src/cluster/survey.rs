@@ -161,6 +161,19 @@ pub(super) fn ask_states(client: &Client) -> Result<States, Failure> {
     }
 }
 
+/// An access file keeps the addresses of replicas that have left. Those of the command line count.
+pub(super) fn drop_former_members(context: &Context, members: &[Member], states: &mut States) {
+    if members.is_empty() || context.global.given_endpoints().is_ok_and(|given| given.is_some()) {
+        return;
+    }
+    states.retain(|(endpoint, state)| {
+        members.iter().any(|member| match state {
+            Ok(state) => state.node_id == member.node_id,
+            Err(_) => member.client_address == *endpoint,
+        })
+    });
+}
+
 fn read_trainings(reader: &Reader) -> Answer<Vec<Training>> {
     let consistency = Consistency::LOCAL;
     let jobs = read_pages(|page_token| {
@@ -226,6 +239,8 @@ pub(super) fn collect(context: &Context, client: Client) -> Result<(Survey, Read
         states = reader.client.cluster_states();
         reader.endpoint = best_endpoint(&states);
     }
+
+    drop_former_members(context, known, &mut states);
 
     let quorum = reader.call(&rpc::CLUSTER_VERIFY_LEADER, &VerifyLeaderRequest::new()).map(drop);
     let nodes = read_pages(|token| {

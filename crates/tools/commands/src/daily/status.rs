@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 use structopt::StructOpt;
 
 use super::dashboard;
-use crate::access::login;
 use crate::cluster::member::member_json;
 use crate::cluster::node;
 use crate::context::Context;
@@ -33,7 +32,6 @@ pub fn run(context: &Context, args: Status) -> Result<()> {
     exit_on_interrupt();
     let client = context.client()?;
     let members = client.members()?;
-    login::remember_replicas(&client);
     let nodes = client.list_nodes()?;
     let (jobs, has_more) = recent_jobs(&client)?;
     let url = dashboard::url(&members);

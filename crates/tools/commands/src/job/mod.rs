@@ -142,6 +142,7 @@ pub fn run(context: &Context, command: Job) -> Result<()> {
             let client = context.client()?;
             let response = client.get_job(&name)?;
             show(context, &response, waiting::reason(&client, &response).unwrap_or_default());
+            rounds::note_kept_files(context, response.get_tasks());
             Ok(())
         }
         Job::Logs { job, follow, tail } => {
@@ -209,6 +210,7 @@ pub(crate) fn wait(context: &Context, client: &Client, name: &str) -> Result<()>
     let result = brief(job.get_result_json());
     let result = if result.is_empty() { result } else { format!(": {result}") };
     context.output.done(format!("job {name} is {}{result}", job.status), &job_json(&job));
+    rounds::note_kept_files(context, client.get_job(name)?.get_tasks());
     rounds::verdict(&job)
 }
 

@@ -282,13 +282,30 @@ pub(crate) fn follow(context: &Context, client: &Client, name: &str, lines: bool
     for warning in new_warnings(&job, &mut shown) {
         context.output.note(warning);
     }
-    if job.get_phase() == JobPhase::JOB_COMPLETED && !job.get_reason().is_empty() {
-        let reason = job.get_reason();
-        context.output.note(format_args!(
-            "warning: {reason}; the model is final; try: gridctl job logs {name}"
-        ));
+    note_late_failure(context, &job);
+    if lines {
+        note_kept_files(context, client.get_job(name)?.get_tasks());
     }
     Ok(job)
+}
+
+fn note_late_failure(context: &Context, job: &Job) {
+    let Job { job_id, reason, .. } = job;
+    if job.get_phase() == JobPhase::JOB_COMPLETED && !reason.is_empty() {
+        context.output.note(format_args!(
+            "warning: {reason}; the model is final; try: gridctl job logs {job_id}"
+        ));
+    }
+}
+
+/// Says where the files are that the cluster hasn't got.
+pub(crate) fn note_kept_files(context: &Context, tasks: &[Task]) {
+    let folders =
+        Vec::from_iter(tasks.iter().map(Task::get_kept_files).filter(|it| !it.is_empty()));
+    if !folders.is_empty() {
+        let folders = folders.join(", ").replace(char::is_control, " ");
+        context.output.note(format_args!("some of its files stay on workers, in {folders}"));
+    }
 }
 
 fn report_goodput(context: &Context, job: &Job) {

@@ -1,4 +1,4 @@
-//! Starts and stops the process of this machine.
+//! Starts and stops the processes of this machine.
 
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -10,12 +10,12 @@ use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::Interrupt;
 use rustix::process::Signal;
 
-use super::home::{Home, LOG, REPLICA_SETTINGS, WORKER_SETTINGS};
-use super::record::Machine;
-use super::{network, service};
+use super::home::{Home, REPLICA_SETTINGS, WORKER_SETTINGS};
+use super::record::{Machine, Program};
+use super::{network, service, settings};
 use crate::limits::{MACHINE_POLL_PAUSE, MACHINE_STOP_TIMEOUT};
 
-/// The process, with the record that names it.
+/// The processes, with the record that names them.
 pub(super) struct Daemon<'a> {
     pub(super) home: &'a Home,
     pub(super) machine: Machine,
@@ -23,16 +23,16 @@ pub(super) struct Daemon<'a> {
 }
 
 impl Daemon<'_> {
-    pub(super) fn is_running(&self) -> bool {
+    pub(super) fn is_running(&self, program: Program) -> bool {
         match self.machine.is_service {
-            true => service::is_running(),
-            false => self.machine.process.as_ref().is_some_and(Process::alive),
+            true => service::is_running(program),
+            false => self.machine.process(program).is_some_and(Process::alive),
         }
     }
 
     /// Fails if the program would refuse its settings. It starts nothing that lasts.
-    pub(super) fn check_settings(&self) -> Result<()> {
-        let words = self.command_line()?;
+    pub(super) fn check_settings(&self, program: Program) -> Result<()> {
+        let words = self.command_line(program)?;
         let output = command(&words).arg("--check-config").output();
         match output.map_err(|error| not_started(&error.to_string()))? {
             output if output.status.success() => Ok(()),
@@ -40,44 +40,62 @@ impl Daemon<'_> {
         }
     }
 
-    /// Starts the process unless it runs, and saves the record.
-    pub(super) fn start(&mut self) -> Result<()> {
-        if self.is_running() {
+    /// Starts the program unless it runs, and saves the record.
+    pub(super) fn start(&mut self, program: Program) -> Result<()> {
+        if self.is_running(program) {
             return Ok(());
         }
-        network::check_ports_are_free(&self.machine)?;
-        self.check_settings()?;
+        match program {
+            Program::Replica => network::check_ports_are_free(&self.machine)?,
+            Program::Worker => {
+                self.machine.health_port = Some(network::health_port(&self.machine)?)
+            }
+        }
+        self.check_settings(program)?;
         self.home.save(&self.machine)?;
-        let words = self.command_line()?;
+        let words = self.command_line(program)?;
         if self.machine.is_service {
-            return service::start(self.home, &words);
+            return service::start(
+                self.home,
+                program,
+                &words,
+                &settings::passed_variables(self.home)?,
+            );
         }
         // In a session of its own, it outlives the terminal, and its tasks can't use that.
         let mut detached = command(&[vec!["setsid".to_owned()], words].concat());
-        let child = child::spawn(detached.current_dir("/"), &self.home.path(LOG));
+        let child = child::spawn(detached.current_dir("/"), &self.home.log(program));
         let child = child.map_err(|error| not_started(&error.to_string()))?;
-        self.machine.process = Process::from_pid(child.id().cast_signed());
+        self.machine.set_process(program, Process::from_pid(child.id().cast_signed()));
         self.home.save(&self.machine)
     }
 
-    /// Waits for the end of the process. A worker first gives its tasks back.
-    pub(super) fn stop(&mut self) -> Result<()> {
+    /// Waits for the end of the program. A worker first gives its tasks back.
+    pub(super) fn stop(&mut self, program: Program) -> Result<()> {
         if self.machine.is_service {
-            return service::stop(self.home);
+            return service::stop(self.home, program);
         }
-        let Some(process) = self.machine.process.take() else { return Ok(()) };
+        let Some(process) = self.machine.process(program).cloned() else { return Ok(()) };
         for signal in [Signal::TERM, Signal::KILL] {
             process.signal(signal);
             if process.wait_gone(MACHINE_STOP_TIMEOUT) {
+                self.machine.set_process(program, None);
                 return Ok(());
             }
         }
         Err(Failure::new(format!("process {} doesn't end", process.pid), "check the disks"))
     }
 
-    /// Returns whether `is_done` became true within `timeout`. Fails if the process ends.
+    /// The worker ends first, because it needs a replica to give its tasks back.
+    pub(super) fn stop_all(&mut self) -> Result<()> {
+        self.stop(Program::Worker)?;
+        self.stop(Program::Replica)
+    }
+
+    /// Returns whether `is_done` became true within `timeout`. Fails if the program ends.
     pub(super) fn wait_until(
         &self,
+        program: Program,
         timeout: Duration,
         mut is_done: impl FnMut() -> bool,
     ) -> Result<bool> {
@@ -86,8 +104,8 @@ impl Daemon<'_> {
             self.interrupt.check()?;
             std::thread::sleep(MACHINE_POLL_PAUSE);
             // systemd may not have started the unit yet, and it never gives up.
-            if !self.machine.is_service && !self.is_running() {
-                return Err(self.failure("has ended"));
+            if !self.machine.is_service && !self.is_running(program) {
+                return Err(self.failure(program, "has ended"));
             }
             if began.elapsed() > timeout {
                 return Ok(false);
@@ -96,22 +114,26 @@ impl Daemon<'_> {
         Ok(true)
     }
 
-    /// `what` is the predicate of a sentence about the process. The log's last line is the cause.
-    pub(super) fn failure(&self, what: &str) -> Failure {
-        let last_words = last_line(&self.home.path(LOG)).unwrap_or_default();
-        Failure::new(format!("the process of this machine {what}: {last_words}"), "")
+    /// `what` is the predicate of a sentence about the program. Its log's last line is the cause.
+    pub(super) fn failure(&self, program: Program, what: &str) -> Failure {
+        let last_words = last_line(&self.home.log(program)).unwrap_or_default();
+        let noun = if program == Program::Replica { "replica" } else { "worker" };
+        Failure::new(format!("the {noun} of this machine {what}: {last_words}"), "")
     }
 
-    fn command_line(&self) -> Result<Vec<String>> {
-        let path = |name| self.home.path(name).display().to_string();
-        let (program, settings) = match self.machine.replica_id {
-            Some(_) => ("controld", REPLICA_SETTINGS),
-            None => ("workerd", WORKER_SETTINGS),
+    fn command_line(&self, program: Program) -> Result<Vec<String>> {
+        let (name, settings) = match program {
+            Program::Replica => ("controld", REPLICA_SETTINGS),
+            Program::Worker => ("workerd", WORKER_SETTINGS),
         };
-        let mut words = vec![sibling(program)?.display().to_string()];
-        words.extend(["--config".to_owned(), path(settings), "--log".to_owned(), path(LOG)]);
-        if self.machine.replica_id.is_none() {
-            words.extend(["--http-addr".to_owned(), self.machine.health_address()]);
+        let mut words = vec![sibling(name)?.display().to_string()];
+        for (flag, path) in
+            [("--config", self.home.path(settings)), ("--log", self.home.log(program))]
+        {
+            words.extend([flag.to_owned(), path.display().to_string()]);
+        }
+        if program == Program::Worker {
+            words.extend(settings::worker_flags(self.home, &self.machine)?);
         }
         Ok(words)
     }

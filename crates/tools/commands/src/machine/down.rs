@@ -1,4 +1,4 @@
-//! `gridctl down`: stops the process of this machine.
+//! `gridctl down`: stops the processes of this machine.
 
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::{Interrupt, exit_on_interrupt};
@@ -17,7 +17,7 @@ pub fn run(context: &Context) -> Result<()> {
         Failure::new(cause, "--dir DIR, or gridctl dev down for a dev cluster")
     })?;
     let mut daemon = Daemon { home: &home, machine, interrupt: Interrupt::default() };
-    daemon.stop()?;
+    daemon.stop_all()?;
     home.save(&daemon.machine)?;
     let role = daemon.machine.role();
     let sentence = format!("stopped {role}; the data stay in {folder}, for gridctl up");

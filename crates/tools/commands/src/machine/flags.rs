@@ -6,7 +6,7 @@ use raftgrid_terminal::failure::Failure;
 use structopt::StructOpt;
 
 use super::home::Home;
-use super::record::{Machine, Ports, Stage};
+use super::record::{FORMAT, Machine, Ports, Stage};
 
 // Flattened into commands; see `Global`.
 #[derive(Clone, Debug, StructOpt)]
@@ -39,6 +39,7 @@ impl MachineFlags {
     pub(super) fn new_machine(&self, cluster: &str, detected: String) -> Machine {
         let host_name = || rustix::system::uname().nodename().to_string_lossy().into_owned();
         Machine {
+            format: FORMAT,
             cluster: cluster.to_owned(),
             name: self.name.clone().unwrap_or_else(host_name),
             address: self.given_address().unwrap_or(detected),
@@ -46,7 +47,9 @@ impl MachineFlags {
             replica_id: None,
             stage: Stage::Preparing,
             is_service: self.service,
-            process: None,
+            replica_process: None,
+            worker_process: None,
+            health_port: None,
         }
     }
 

@@ -9,12 +9,15 @@ use raftgrid_local_cluster::state::absolute;
 use raftgrid_os::durable::replace_private;
 use raftgrid_terminal::failure::{Failure, Result};
 
-use super::record::{Machine, Stage};
+use super::record::{FORMAT, Machine, Program, Stage};
 use crate::access::lookup::path_variable;
 use crate::global_options::Global;
 
 const RECORD: &str = "machine.json";
-pub(super) const LOG: &str = "log";
+const WORKER_LOG: &str = "log";
+const REPLICA_LOG: &str = "replica.log";
+/// The variables of its services.
+pub(super) const ENVIRONMENT: &str = "environment";
 /// The access file of the machine's user.
 pub(super) const ACCESS: &str = "access.json";
 pub(super) const REPLICA_SETTINGS: &str = "controld.toml";
@@ -62,6 +65,13 @@ impl Home {
         self.folder.join(name)
     }
 
+    pub(super) fn log(&self, program: Program) -> PathBuf {
+        self.path(match program {
+            Program::Replica => REPLICA_LOG,
+            Program::Worker => WORKER_LOG,
+        })
+    }
+
     /// Returns `None` if the machine is in no cluster. The folder is empty then.
     pub(super) fn load(&self) -> Result<Option<Machine>> {
         let path = self.path(RECORD);
@@ -69,8 +79,20 @@ impl Home {
             Err(error) if error.kind() == ErrorKind::NotFound => return self.check_is_empty(),
             read => read.map_err(failed(&path))?,
         };
-        let machine: Machine =
-            serde_json::from_slice(&bytes).map_err(io::Error::from).map_err(failed(&path))?;
+        let unreadable = |error: serde_json::Error| failed(&path)(error.into());
+        let record: serde_json::Value = serde_json::from_slice(&bytes).map_err(unreadable)?;
+        if let Some(format) = record["format"].as_u64().filter(|format| *format > FORMAT) {
+            let cause = format!(
+                "{} has format {format}, and this release knows formats up to {FORMAT}",
+                path.display()
+            );
+            return Err(Failure::new(cause, "the release that has written it, or a newer one"));
+        }
+        let mut machine: Machine = serde_json::from_value(record).map_err(unreadable)?;
+        // Format 1 has a single process.
+        if machine.replica_id.is_none() && machine.worker_process.is_none() {
+            machine.worker_process = machine.replica_process.take();
+        }
         if machine.stage != Stage::Preparing {
             return Ok(Some(machine));
         }
@@ -114,6 +136,22 @@ impl Home {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             removed => removed.map_err(failed(&path)),
         }
+    }
+
+    /// Moves those of these files and folders that exist into a new folder, and returns that.
+    pub(super) fn set_aside(&self, names: &[&str]) -> Result<PathBuf> {
+        let aside = self.path(&format!("old-{}", raftgrid_os::clock::unix_time().as_millis()));
+        DirBuilder::new().mode(0o700).create(&aside).map_err(failed(&aside))?;
+        for name in names.iter().filter(|name| self.path(name).exists()) {
+            fs::rename(self.path(name), aside.join(name)).map_err(failed(&aside))?;
+        }
+        Ok(aside)
+    }
+
+    /// Renames a folder, durably.
+    pub(super) fn take_in(&self, source: &Path, name: &str) -> Result<()> {
+        let renamed = fs::rename(source, self.path(name));
+        renamed.and_then(|()| File::open(&self.folder)?.sync_all()).map_err(failed(source))
     }
 
     /// Removes everything. The record goes last, because it shows that the files are ours.

@@ -1,7 +1,6 @@
 //! `gridctl join`: makes this machine a worker or a replica of another machine's cluster.
 
-use raftgrid_client::{AccessFile, Client, ClientError, HandshakeProblem};
-use raftgrid_rpc::token::{Token, TokenKind};
+use raftgrid_client::Client;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::Interrupt;
 use structopt::StructOpt;
@@ -9,13 +8,12 @@ use structopt::StructOpt;
 use super::daemon::Daemon;
 use super::flags::MachineFlags;
 use super::home::Home;
-use super::record::Machine;
-use super::up::{Event, prepare, report, resume};
-use super::{line, network, replica, service, settings, worker};
-use crate::cluster::node::is_gone;
-use crate::context::{Context, connect};
-use crate::global_options::Global;
-use crate::limits::JOIN_CHECK_TIMEOUT;
+use super::invitation::Invitation;
+use super::record::{Program, Stage};
+use super::replica_invitation::Permit;
+use super::report::{Event, report};
+use super::{member, network, replica, settings, start, worker};
+use crate::context::Context;
 
 #[derive(Debug, StructOpt)]
 pub struct Join {
@@ -29,70 +27,15 @@ pub struct Join {
     pub machine: MachineFlags,
 }
 
-/// The content of a line.
-struct Invitation {
-    file: AccessFile,
-    token: Token,
-}
-
-impl Invitation {
-    fn read(args: &Join) -> Result<Self> {
-        let mut word = args.invitation.clone();
-        if word == "-" {
-            word = std::io::stdin().lines().next().and_then(|it| it.ok()).unwrap_or_default();
-        }
-        let file = line::parse(&args.replicas, &word)?;
-        Ok(Self { token: file.token.clone().expect("a line has a token"), file })
-    }
-
-    fn is_for_replica(&self) -> bool {
-        self.token.kind() != Some(TokenKind::Invitation)
-    }
-
-    fn cluster(&self) -> &str {
-        self.file.trust.as_ref().map_or("a cluster without TLS", |trust| trust.cluster_name())
-    }
-
-    /// Returns a client with the invitation, if the cluster accepts it.
-    fn connect(&self, global: &Global) -> Result<Client> {
-        let brief =
-            Global { timeout: global.timeout.or(Some(JOIN_CHECK_TIMEOUT)), ..global.clone() };
-        let checked = connect(self.file.client_config()?, &brief)?.whoami();
-        checked.map_err(|error| self.explain(error))?;
-        connect(self.file.client_config()?, global)
-    }
-
-    fn explain(&self, error: ClientError) -> Failure {
-        let noun = if self.is_for_replica() { "member" } else { "node" };
-        let hint = format!("a new line from gridctl {noun} invite");
-        if matches!(error, ClientError::Denied(_)) {
-            return Failure::new("the line has expired, or was used up or revoked", hint);
-        }
-        let endpoints = &self.file.endpoints;
-        let addresses = endpoints.join(",");
-        let cluster = self.cluster();
-        match error.handshake_problem() {
-            Some(HandshakeProblem::Authority) => {
-                let problem = format!("{addresses} has no valid certificate of {cluster}");
-                Failure::new(format!("the line is for another cluster: {problem}"), hint)
-            }
-            Some(_) => Failure::new(
-                format!("{addresses} is no port for clients of {cluster}"),
-                "the line with the address and the port that were printed",
-            ),
-            None => network::check_any_is_open(endpoints).err().unwrap_or_else(|| error.into()),
-        }
-    }
-}
-
 pub fn run(context: &Context, args: &Join) -> Result<()> {
-    let invitation = Invitation::read(args)?;
+    let invitation = Invitation::read(&args.replicas, &args.invitation)?;
+    let flags = &args.machine;
     let home = Home::open(&context.global)?;
     let interrupt = Interrupt::install()?;
     let Some(machine) = home.load()? else {
         let address = network::own_address(&invitation.file.endpoints);
-        let machine = args.machine.new_machine(invitation.cluster(), address);
-        return join_new(context, Daemon { home: &home, machine, interrupt }, args, &invitation);
+        let machine = flags.new_machine(invitation.cluster(), address);
+        return join_new(context, Daemon { home: &home, machine, interrupt }, flags, &invitation);
     };
     if machine.cluster != invitation.cluster() {
         return Err(Failure::new(
@@ -100,108 +43,142 @@ pub fn run(context: &Context, args: &Join) -> Result<()> {
             format!("to leave that cluster, gridctl down, and delete {}", home.folder().display()),
         ));
     }
-    let daemon = Daemon { home: &home, machine, interrupt };
-    match (daemon.machine.replica_id, invitation.is_for_replica()) {
-        (None, true) => promote(context, daemon, &args.machine, &invitation),
-        (None, false) if is_revoked(context, &home) => {
-            join_again(context, daemon, &args.machine, &invitation)
-        }
-        _ => resume(context, daemon, &args.machine),
+    let mut daemon = Daemon { home: &home, machine, interrupt };
+    if let Some(permit) = permit_for_known(context, &daemon, flags, &invitation)? {
+        let promoted = promote(context, &mut daemon, flags, &permit);
+        promoted.inspect_err(|_| permit.release())?;
+        let is_ready = start::programs(context, &mut daemon)?;
+        return report(context, &daemon, Event::Joined, is_ready);
     }
+    if daemon.machine.replica_id.is_none() && worker::needs_token(context, &home) {
+        settings::check_same(&home, &daemon.machine, flags)?;
+        let client = invitation.connect(&context.global)?;
+        worker::register(context, &mut daemon, &client, &invitation.file)?;
+    }
+    start::resume(context, daemon, flags)
 }
 
+/// After a failure, nothing is left.
 fn join_new(
     context: &Context,
     mut daemon: Daemon<'_>,
-    args: &Join,
+    flags: &MachineFlags,
     invitation: &Invitation,
 ) -> Result<()> {
     let client = invitation.connect(&context.global)?;
-    let joined = prepare(context, &daemon, &args.machine).and_then(|()| {
-        if invitation.is_for_replica() {
-            check_name_is_free(&client, &daemon.machine.name)?;
-            add_replica(&mut daemon, &client, invitation)
-        } else {
-            worker::join(context, &mut daemon, &client, &invitation.file)
+    let permit = invitation.claim(invitation.open_permits(&context.global)?, &daemon.machine)?;
+    let joined = start::prepare(context, &daemon, flags).and_then(|()| {
+        if let Some(permit) = &permit {
+            member::check_network(&daemon.machine, &permit.client)?;
         }
+        start_worker(context, &mut daemon, &client, invitation)?;
+        permit.iter().try_for_each(|permit| add_replica(&mut daemon, permit, None))
     });
-    if let Err(failure) = joined {
-        replica::withdraw(&mut daemon).map_err(|_| unfinished(&failure))?;
+    if joined.is_err() && daemon.machine.replica_id.is_none() {
+        daemon.stop_all()?;
+        if let Some(permit) = &permit {
+            // Otherwise the name would be taken for a while.
+            let token = worker::identity(daemon.home).and_then(|file| file.token);
+            let _revoked = token.map(|token| permit.client.revoke_token(&token.id()));
+            permit.release();
+        }
         daemon.home.clear()?;
-        return Err(failure);
     }
-    report(context, &daemon, Event::Joined)
+    joined?;
+    report(context, &daemon, Event::Joined, true)
 }
 
-/// The worker of a replica would find that out only after the replica has joined.
-fn check_name_is_free(client: &Client, name: &str) -> Result<()> {
-    if client.list_nodes()?.iter().any(|node| node.node_id == name && !is_gone(node)) {
-        return Err(Failure::new(format!("another worker has the name {name}"), "--name NAME"));
+fn start_worker(
+    context: &Context,
+    daemon: &mut Daemon<'_>,
+    client: &Client,
+    invitation: &Invitation,
+) -> Result<()> {
+    worker::register(context, daemon, client, &invitation.file)?;
+    daemon.machine.stage = Stage::Ready;
+    daemon.start(Program::Worker)?;
+    match worker::wait_until_ready(daemon)? {
+        true => Ok(()),
+        false => Err(daemon.failure(Program::Worker, "doesn't get ready")),
     }
-    Ok(())
 }
 
-fn add_replica(daemon: &mut Daemon<'_>, client: &Client, invitation: &Invitation) -> Result<()> {
-    replica::prepare_member(daemon, client, &invitation.token)?;
-    replica::complete(daemon)
+/// Returns a permit if a machine that is set up is to get a new replica. A start-up script runs its
+/// line at each boot, so a line that is used up, or a cluster that is down, is no failure then.
+fn permit_for_known(
+    context: &Context,
+    daemon: &Daemon<'_>,
+    flags: &MachineFlags,
+    invitation: &Invitation,
+) -> Result<Option<Permit>> {
+    let machine = &daemon.machine;
+    if machine.stage != Stage::Ready {
+        return Ok(None);
+    }
+    let has_moved = flags.given_address().is_some_and(|address| address != machine.address);
+    let needs_replica = machine.replica_id.is_none() || !replica::has_data(daemon) || has_moved;
+    let permits = match invitation.open_permits(&context.global) {
+        Err(failure) if needs_replica && invitation.is_only_for_replica() => return Err(failure),
+        found => found.unwrap_or_default(),
+    };
+    let is_out = |permit: &Permit| is_outside(daemon, &permit.client).unwrap_or(false);
+    if needs_replica || permits.first().is_some_and(is_out) {
+        return invitation.claim(permits, machine);
+    }
+    Ok(None)
 }
 
-/// Makes a worker a replica. Its worker keeps its name and its caches. After a failure, the machine
-/// is a worker again.
+/// Returns whether this machine's replica was removed, or its cluster continued without it.
+fn is_outside(daemon: &Daemon<'_>, client: &Client) -> Result<bool> {
+    let is_member =
+        client.members()?.iter().any(|it| Some(it.node_id) == daemon.machine.replica_id);
+    Ok(!is_member || !is_same_cluster(daemon, client)?)
+}
+
+fn is_same_cluster(daemon: &Daemon<'_>, client: &Client) -> Result<bool> {
+    Ok(settings::read_cluster_id(daemon.home)? == Some(replica::membership(client)?.cluster_id))
+}
+
+/// Adds a replica beside the running worker. After a failure, the machine is only a worker.
 fn promote(
     context: &Context,
-    mut daemon: Daemon<'_>,
+    daemon: &mut Daemon<'_>,
     flags: &MachineFlags,
-    invitation: &Invitation,
+    permit: &Permit,
 ) -> Result<()> {
-    let before = daemon.machine.clone();
-    let promoted = Machine {
-        address: flags.given_address().unwrap_or_else(|| before.address.clone()),
-        ports: flags.ports.unwrap_or(before.ports),
-        is_service: flags.service || before.is_service,
-        process: None,
-        ..before.clone()
-    };
+    let mut promoted = daemon.machine.clone();
+    promoted.address = flags.given_address().unwrap_or(promoted.address);
+    promoted.ports = flags.ports.unwrap_or(promoted.ports);
     settings::check_same(daemon.home, &promoted, flags)?;
-    let client = invitation.connect(&context.global)?;
-    if promoted.is_service {
-        service::prepare(daemon.home)?;
+    start::convert(daemon, flags)?;
+    let mut former = None;
+    if let Some(id) = daemon.machine.replica_id {
+        former = Some(id).filter(|_| is_same_cluster(daemon, &permit.client).unwrap_or(false));
+        let aside = member::retire(daemon)?;
+        context.output.note(format_args!("the files of replica {id} are in {}", aside.display()));
+        if promoted.address != daemon.machine.address {
+            daemon.stop(Program::Worker)?;
+            settings::set_worker_address(daemon.home, &promoted.address)?;
+        }
     }
-    daemon.stop()?;
-    daemon.machine = promoted;
-    if let Err(failure) = add_replica(&mut daemon, &client, invitation) {
-        replica::withdraw(&mut daemon).map_err(|_| unfinished(&failure))?;
-        daemon.machine = before;
-        daemon.start()?;
+    let address = std::mem::replace(&mut daemon.machine.address, promoted.address);
+    let ports = std::mem::replace(&mut daemon.machine.ports, promoted.ports);
+    let added = add_replica(daemon, permit, former);
+    if added.is_err() && daemon.machine.replica_id.is_none() {
+        daemon.machine.address = address;
+        daemon.machine.ports = ports;
+        daemon.home.save(&daemon.machine)?;
+    }
+    added
+}
+
+/// After a failure, the machine has a replica only if that may be a member.
+fn add_replica(daemon: &mut Daemon<'_>, permit: &Permit, former: Option<u64>) -> Result<()> {
+    let added = member::prepare(daemon, permit, former).and_then(|()| start::replica(daemon));
+    let Err(failure) = added else { return Ok(()) };
+    if member::withdraw(daemon).is_ok() {
         return Err(failure);
     }
-    report(context, &daemon, Event::Joined)
-}
-
-/// Returns whether the cluster refuses the token of this machine's worker.
-fn is_revoked(context: &Context, home: &Home) -> bool {
-    let ask = || {
-        let file = AccessFile::read(&home.path(&worker::identity_file())).ok()?;
-        connect(file.client_config().ok()?, &context.global).ok()?.whoami().err()
-    };
-    matches!(ask(), Some(ClientError::Denied(_)))
-}
-
-fn join_again(
-    context: &Context,
-    mut daemon: Daemon<'_>,
-    flags: &MachineFlags,
-    invitation: &Invitation,
-) -> Result<()> {
-    settings::check_same(daemon.home, &daemon.machine, flags)?;
-    let client = invitation.connect(&context.global)?;
-    daemon.stop()?;
-    worker::join(context, &mut daemon, &client, &invitation.file)?;
-    resume(context, daemon, flags)
-}
-
-/// The failure of a new replica that may be a member.
-fn unfinished(failure: &Failure) -> Failure {
     let cause = format!("{failure}; this machine may be a member already, so its files stay");
-    Failure::new(cause, "gridctl up, which continues")
+    Err(Failure::new(cause, "gridctl up, which continues"))
 }

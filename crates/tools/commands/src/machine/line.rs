@@ -3,6 +3,7 @@
 //! The invitation is one word: `TOKEN.CLUSTER.AUTHORITY.CHECKSUM`. It has the whole certificate of
 //! the authority, in the Base64 of PEM. So the new machine verifies the first replica that it talks
 //! to, before it sends the token. A cluster without TLS has neither a name nor an authority in it.
+//! In the line of `gridctl up`, `+` and the token of a replica follow `TOKEN` twice.
 
 use raftgrid_base::hex;
 use raftgrid_client::{AccessFile, ClientConfig};
@@ -19,7 +20,12 @@ const CHECKSUM_BYTES: usize = 4;
 
 /// Returns the command for an access file with a token.
 pub(crate) fn command(file: &AccessFile) -> String {
-    let mut fields = Vec::from_iter(file.token.as_ref().map(|token| token.expose().to_owned()));
+    command_with(file, &[])
+}
+
+pub(super) fn command_with(file: &AccessFile, further: &[Token]) -> String {
+    let tokens = Vec::from_iter(file.token.iter().chain(further).map(Token::expose));
+    let mut fields = vec![tokens.join("+")];
     if let Some(trust) = &file.trust {
         fields.push(trust.cluster_name().to_owned());
         fields.extend(without_armor(trust.authorities()));
@@ -31,8 +37,9 @@ pub(crate) fn command(file: &AccessFile) -> String {
     format!("gridctl join {quote}{endpoints}{quote} {text}.{}", checksum(&text))
 }
 
-/// Reads the two arguments of the command. No error quotes the token.
-pub(super) fn parse(endpoints: &str, invitation: &str) -> Result<AccessFile> {
+/// Reads the two arguments of the command, and returns those of `command_with`. No error quotes a
+/// token.
+pub(super) fn parse(endpoints: &str, invitation: &str) -> Result<(AccessFile, Vec<Token>)> {
     let endpoints: Vec<String> = endpoints.split(',').map(str::to_owned).collect();
     let checked = ClientConfig::new(&endpoints).check_endpoints().ok();
     checked.and_then(|()| decode(endpoints, invitation.trim())).ok_or_else(|| {
@@ -40,14 +47,16 @@ pub(super) fn parse(endpoints: &str, invitation: &str) -> Result<AccessFile> {
     })
 }
 
-fn decode(endpoints: Vec<String>, invitation: &str) -> Option<AccessFile> {
+fn decode(endpoints: Vec<String>, invitation: &str) -> Option<(AccessFile, Vec<Token>)> {
     let (text, _) = invitation.rsplit_once('.').filter(|(text, sum)| checksum(text) == *sum)?;
     let mut fields = text.split('.');
-    let token = Token::parse(fields.next()?).ok()?;
+    let mut tokens = fields.next()?.split('+').map(|text| Token::parse(text).ok());
+    let token = tokens.next()??;
+    let further = tokens.collect::<Option<_>>()?;
     let cluster = fields.next();
     let authorities: String = fields.map(with_armor).collect();
     let trust = cluster.map(|name| Trust::new(name, &authorities)).transpose().ok()?;
-    Some(AccessFile { endpoints, trust, token: Some(token), token_file: None })
+    Some((AccessFile { endpoints, trust, token: Some(token), token_file: None }, further))
 }
 
 fn checksum(text: &str) -> String {
@@ -89,7 +98,7 @@ mod tests {
     fn a_line_has_all_of_an_access_file() {
         for file in [invitation(), AccessFile { trust: None, ..invitation() }] {
             let [_, _, endpoints, word] = arguments(&file);
-            assert_eq!(parse(&endpoints, &word).expect("it is whole").to_json(), file.to_json());
+            assert_eq!(parse(&endpoints, &word).expect("it is whole").0.to_json(), file.to_json());
         }
     }
 

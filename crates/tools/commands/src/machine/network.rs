@@ -6,8 +6,11 @@ use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream, ToSocketAddrs};
 use raftgrid_rpc::route::{default_ip, local_ip_for_any};
 use raftgrid_terminal::failure::{Failure, Result};
 
-use super::record::Machine;
+use super::record::{Machine, Ports};
 use crate::limits::CONNECT_TIMEOUT;
+
+/// The default of `workerd --http-addr`.
+const WORKER_HTTP_PORT: u16 = 30052;
 
 /// Returns the IP that leads to `endpoints`, else that of the default route, else that of any
 /// interface. It is a loopback address only if the endpoints are, or if there is no other.
@@ -20,16 +23,26 @@ pub(super) fn own_address(endpoints: &[String]) -> String {
     found.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)).to_string()
 }
 
-/// Fails if the machine's process couldn't open one of its ports.
+/// Returns whether `address` is an IP address that no interface of this machine has.
+pub(super) fn is_foreign(address: &str) -> bool {
+    address.parse::<IpAddr>().is_ok_and(|ip| TcpListener::bind((ip, 0)).is_err())
+}
+
+/// Returns a free port for the worker. It is none of the three, which the machine needs as soon as
+/// it becomes a replica.
+pub(super) fn health_port(machine: &Machine) -> Result<u16> {
+    let usual = (machine.ports == Ports::default()).then_some(WORKER_HTTP_PORT);
+    let is_free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
+    match machine.health_port.or(usual).filter(is_free) {
+        Some(port) => Ok(port),
+        None => Ok(raftgrid_local_cluster::ports::choose(1)?[0]),
+    }
+}
+
+/// Fails if a replica couldn't open one of its ports.
 pub(super) fn check_ports_are_free(machine: &Machine) -> Result<()> {
     let ports = machine.ports;
-    let addresses = match machine.replica_id {
-        Some(_) => {
-            [ports.client, ports.raft, ports.http].map(|it| machine.listen_address(it)).into()
-        }
-        None => vec![machine.health_address()],
-    };
-    for address in addresses {
+    for address in [ports.client, ports.raft, ports.http].map(|it| machine.listen_address(it)) {
         TcpListener::bind(&address).map_err(|error| {
             let port = port_of(&address);
             let cause = match error.kind() {

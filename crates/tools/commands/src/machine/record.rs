@@ -6,8 +6,19 @@ use raftgrid_config::InvalidValue;
 use raftgrid_local_cluster::process::Process;
 use serde::{Deserialize, Serialize};
 
+/// The format of the machine's folder. In format 1, a replica had the worker in its process.
+pub(super) const FORMAT: u64 = 2;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Program {
+    Replica,
+    Worker,
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Machine {
+    #[serde(default = "first_format")]
+    pub(super) format: u64,
     /// The name of its cluster.
     pub(super) cluster: String,
     /// The name of its worker.
@@ -18,10 +29,18 @@ pub(super) struct Machine {
     /// `None` if it is only a worker.
     pub(super) replica_id: Option<u64>,
     pub(super) stage: Stage,
-    /// Whether systemd runs its process.
+    /// Whether systemd runs its processes.
     pub(super) is_service: bool,
-    /// The process that `gridctl` has started last, if it is no service.
-    pub(super) process: Option<Process>,
+    /// The processes that `gridctl` has started last, if they are no services.
+    #[serde(rename = "process")]
+    pub(super) replica_process: Option<Process>,
+    pub(super) worker_process: Option<Process>,
+    /// Where its worker serves health checks, on loopback.
+    pub(super) health_port: Option<u16>,
+}
+
+fn first_format() -> u64 {
+    1
 }
 
 /// How far the first `up` or `join` has come. After a crash, the next one continues there.
@@ -35,6 +54,8 @@ pub(super) enum Stage {
     /// It is a new replica, and may be a member already.
     Joining {
         invitation_id: String,
+        /// The member that ran on this machine before, and is lost.
+        replaces: Option<u64>,
     },
     Ready,
 }
@@ -93,9 +114,30 @@ impl Machine {
         }
     }
 
-    /// Returns where a machine without a replica serves its health checks.
     pub(super) fn health_address(&self) -> String {
-        format!("127.0.0.1:{}", self.ports.http)
+        format!("127.0.0.1:{}", self.health_port.unwrap_or(self.ports.http))
+    }
+
+    /// Returns what it runs, in the order of a start.
+    pub(super) fn programs(&self) -> &'static [Program] {
+        match self.replica_id {
+            Some(_) => &[Program::Replica, Program::Worker],
+            None => &[Program::Worker],
+        }
+    }
+
+    pub(super) fn process(&self, program: Program) -> Option<&Process> {
+        match program {
+            Program::Replica => self.replica_process.as_ref(),
+            Program::Worker => self.worker_process.as_ref(),
+        }
+    }
+
+    pub(super) fn set_process(&mut self, program: Program, process: Option<Process>) {
+        match program {
+            Program::Replica => self.replica_process = process,
+            Program::Worker => self.worker_process = process,
+        }
     }
 
     /// Returns a noun phrase, such as `replica 2 and the worker gpu-7`.

@@ -1,21 +1,20 @@
-//! Makes this machine a replica: the first one of a new cluster, or a further one.
+//! The files of this machine's replica, and the founding of a cluster.
 
-use raftgrid_client::{AccessFile, Client, ClientError, request_id};
-use raftgrid_proto::groups::{SHARED, check_principal};
-use raftgrid_proto::v1::{AccessRole, ChangeMemberRequest, Member, NodeStatus};
-use raftgrid_rpc::methods::{CLUSTER_ADD_LEARNER, CLUSTER_REMOVE_SERVER};
-use raftgrid_rpc::token::Token;
-use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_client::{AccessFile, Client};
+use raftgrid_proto::v1::{AccessRole, Member};
+use raftgrid_store::Store;
+use raftgrid_store_rocks::RocksDisk;
+use raftgrid_terminal::failure::Result;
 
 use super::daemon::Daemon;
-use super::home::{ACCESS, CERTIFICATES, Home, REPLICA_DATA, REPLICA_SETTINGS, SECRETS_KEY};
-use super::record::{Machine, Stage};
-use super::replica_invitation::{self, SharedSettings};
+use super::home::{ACCESS, CERTIFICATES, Home, REPLICA_DATA, SECRETS_KEY};
+use super::record::{Machine, Program, Stage};
+use super::replica_invitation::SharedSettings;
 use super::settings::{self, Membership};
 use crate::access::issue::cluster_file;
 use crate::cluster::authority::{Authority, CA, CA_KEY, DAYS_MAX, certificate_file, key_file};
 use crate::cluster::certs::hosts;
-use crate::limits::{CATCH_UP_TIMEOUT, MACHINE_READY_TIMEOUT};
+use crate::limits::MACHINE_READY_TIMEOUT;
 
 /// Writes the keys and settings of the first replica.
 pub(super) fn prepare_founder(daemon: &mut Daemon<'_>, preset: &str) -> Result<()> {
@@ -27,37 +26,23 @@ pub(super) fn prepare_founder(daemon: &mut Daemon<'_>, preset: &str) -> Result<(
         preset: preset.to_owned(),
     };
     daemon.machine.replica_id = Some(1);
-    write_files(daemon.home, &daemon.machine, &shared, Membership::Founder)?;
+    write_files(daemon.home, &daemon.machine, &shared)?;
     daemon.machine.stage = Stage::Founding;
     Ok(())
 }
 
-/// Writes the keys and settings of a further replica, and adds the user of its machine. `client`
-/// has the `invitation`.
-pub(super) fn prepare_member(
-    daemon: &mut Daemon<'_>,
-    client: &Client,
-    invitation: &Token,
-) -> Result<()> {
-    let shared = replica_invitation::open(client, invitation)?;
-    let members = client.members()?;
-    let raft_addresses = Vec::from_iter(members.iter().map(|it| it.raft_address.clone()));
-    super::network::check_any_is_open(&raft_addresses)?;
-    let highest = members.iter().map(|member| member.node_id).max().unwrap_or(0);
-    daemon.machine.replica_id = Some(replica_invitation::take_replica_id(client, highest)?);
-    write_files(daemon.home, &daemon.machine, &shared, membership(client)?)?;
-    add_user(daemon.home, client)?;
-    daemon.machine.stage = Stage::Joining { invitation_id: invitation.id() };
-    Ok(())
+/// Does what the first replica needs after its start. It can be repeated after a crash.
+pub(super) fn complete_founder(daemon: &Daemon<'_>) -> Result<()> {
+    if !wait_for_leader(daemon)? {
+        return Err(daemon.failure(Program::Replica, "doesn't get ready"));
+    }
+    let client = local_client(daemon.home)?;
+    add_user(daemon.home, &client)?;
+    settings::set_membership(daemon.home, membership(&client)?)
 }
 
 /// The authority's key is beside the certificate, so a short validity would protect nothing.
-fn write_files(
-    home: &Home,
-    machine: &Machine,
-    shared: &SharedSettings,
-    membership: Membership,
-) -> Result<()> {
+pub(super) fn write_files(home: &Home, machine: &Machine, shared: &SharedSettings) -> Result<()> {
     let id = machine.replica_id.expect("the machine is a replica");
     let cluster = &machine.cluster;
     let names = hosts(&format!("{},localhost", machine.address), cluster, "--address")?;
@@ -72,7 +57,7 @@ fn write_files(
         home.write(&format!("{CERTIFICATES}/{name}"), text)?;
     }
     home.write(SECRETS_KEY, &shared.secrets_key)?;
-    settings::write_replica(home, machine, &shared.preset, membership)
+    settings::write_replica(home, machine, &shared.preset)
 }
 
 /// Reads what `write_files` has written.
@@ -85,20 +70,24 @@ pub(super) fn read_shared_settings(home: &Home) -> Result<SharedSettings> {
     })
 }
 
-fn membership(client: &Client) -> Result<Membership> {
+pub(super) fn membership(client: &Client) -> Result<Membership> {
     let peer = |it: &Member| format!("{}={}/{}", it.node_id, it.raft_address, it.client_address);
     let peers = client.members()?.iter().map(peer).collect();
     let cluster_id = client.cluster_state(&client.preferred())?.take_cluster_id();
-    Ok(Membership::Member { cluster_id, peers })
+    Ok(Membership { cluster_id, peers })
+}
+
+/// Returns a membership that names no others. The data directory has their addresses.
+fn alone(machine: &Machine, cluster_id: String) -> Membership {
+    let id = machine.replica_id.expect("the machine is a replica");
+    let [raft, client] = [machine.ports.raft, machine.ports.client].map(|it| machine.endpoint(it));
+    Membership { cluster_id, peers: vec![format!("{id}={raft}/{client}")] }
 }
 
 /// Makes this machine's user an admin. That user can read the replica's files anyway.
-fn add_user(home: &Home, client: &Client) -> Result<()> {
-    let named = std::env::var("USER").ok().map(|user| format!("{SHARED}/{user}"));
-    let principal = named.filter(|it| check_principal(it).is_ok());
-    let principal = principal.unwrap_or_else(|| format!("{SHARED}/admin"));
+pub(super) fn add_user(home: &Home, client: &Client) -> Result<()> {
     let cluster = cluster_file(client)?;
-    let (token, _) = client.add_user(&principal, AccessRole::ROLE_ADMIN, 0)?;
+    let (token, _) = client.add_user(&settings::own_principal(), AccessRole::ROLE_ADMIN, 0)?;
     home.write(ACCESS, &AccessFile { token: Some(token), ..cluster }.to_json())
 }
 
@@ -108,7 +97,7 @@ pub(super) fn user_client(home: &Home) -> Result<Client> {
 }
 
 /// Returns a client of only this replica. Its token works without a quorum.
-fn local_client(home: &Home) -> Result<Client> {
+pub(super) fn local_client(home: &Home) -> Result<Client> {
     let file = AccessFile::read(&home.path(REPLICA_DATA).join("admin.json"))?;
     Ok(Client::new(file.client_config()?)?)
 }
@@ -120,103 +109,25 @@ pub(super) fn wait_for_leader(daemon: &Daemon<'_>) -> Result<bool> {
         let client = local_client(daemon.home).ok()?;
         Some(client.cluster_state(&client.preferred()).ok()?.leader_id)
     };
-    daemon.wait_until(MACHINE_READY_TIMEOUT, || leader().is_some_and(|id| id != 0))
+    daemon
+        .wait_until(Program::Replica, MACHINE_READY_TIMEOUT, || leader().is_some_and(|id| id != 0))
 }
 
-/// Starts a replica whose files are written, and does what its stage still needs. Each step can be
-/// repeated after a crash.
-pub(super) fn complete(daemon: &mut Daemon<'_>) -> Result<()> {
-    daemon.start()?;
-    match daemon.machine.stage.clone() {
-        Stage::Founding => complete_founder(daemon)?,
-        Stage::Joining { invitation_id } => complete_member(daemon, &invitation_id)?,
-        Stage::Preparing | Stage::Ready => return Ok(()),
-    }
-    daemon.machine.stage = Stage::Ready;
-    daemon.home.save(&daemon.machine)
+/// Returns false if the replica has run, and its data directory is missing or empty now.
+pub(super) fn has_data(daemon: &Daemon<'_>) -> bool {
+    let entries = std::fs::read_dir(daemon.home.path(REPLICA_DATA));
+    daemon.machine.stage != Stage::Ready || entries.is_ok_and(|mut it| it.next().is_some())
 }
 
-fn complete_founder(daemon: &Daemon<'_>) -> Result<()> {
-    if !wait_for_leader(daemon)? {
-        return Err(daemon.failure("doesn't get ready"));
-    }
-    let client = local_client(daemon.home)?;
-    add_user(daemon.home, &client)?;
-    // From now on, it can't found a second cluster if its data are missing.
-    let preset = settings::read_preset(daemon.home)?;
-    settings::write_replica(daemon.home, &daemon.machine, &preset, membership(&client)?)
-}
-
-fn complete_member(daemon: &Daemon<'_>, invitation_id: &str) -> Result<()> {
-    let client = user_client(daemon.home)?;
-    let machine = &daemon.machine;
-    let raft_address = machine.endpoint(machine.ports.raft);
-    if own_row(&client, machine)?.is_none() {
-        client.call(&CLUSTER_ADD_LEARNER, &change(machine), client.config().timeout)?;
-    }
-    if !wait_for_leader(daemon)? {
-        let port = machine.ports.raft;
-        return Err(Failure::new(
-            format!("the leader doesn't reach this machine at {raft_address}"),
-            format!("open TCP port {port} in its firewall, or give its public --address"),
-        ));
-    }
-    let votes = || own_row(&client, machine).is_ok_and(|row| row.is_some_and(|it| is_voter(&it)));
-    if !daemon.wait_until(CATCH_UP_TIMEOUT, votes)? {
-        return Err(daemon.failure("doesn't catch up"));
-    }
-    let mut access = AccessFile::read(&daemon.home.path(ACCESS))?;
-    access.endpoints = cluster_file(&client)?.endpoints;
-    daemon.home.write(ACCESS, &access.to_json())?;
-    replica_invitation::close(&client, invitation_id)
-}
-
-/// Returns whether the cluster lists the replica's worker as healthy.
-pub(super) fn wait_for_worker(daemon: &Daemon<'_>) -> Result<bool> {
-    let client = local_client(daemon.home)?;
-    let is_healthy = || {
-        let nodes = client.list_nodes().unwrap_or_default();
-        nodes.iter().any(|it| it.node_id == daemon.machine.name && it.status == NodeStatus::HEALTHY)
-    };
-    daemon.wait_until(MACHINE_READY_TIMEOUT, is_healthy)
-}
-
-/// Undoes `prepare_member` and `complete`. If it fails, the replica may be a voter, so its data
-/// must stay.
-pub(super) fn withdraw(daemon: &mut Daemon<'_>) -> Result<()> {
-    if matches!(daemon.machine.stage, Stage::Joining { .. }) {
-        let client = user_client(daemon.home)?;
-        if own_row(&client, &daemon.machine)?.is_some() {
-            client.call(
-                &CLUSTER_REMOVE_SERVER,
-                &change(&daemon.machine),
-                client.config().timeout,
-            )?;
+/// Puts the id of the cluster into the settings, if a recovery or a restore has made the data
+/// directory.
+pub(super) fn follow_new_cluster(daemon: &Daemon<'_>) -> Result<()> {
+    // The replica reports a directory that can't be read.
+    let identity = Store::identity(&RocksDisk::new(), &daemon.home.path(REPLICA_DATA));
+    match identity.ok().flatten().filter(|identity| identity.bootstrap_id.is_some()) {
+        Some(new) if settings::read_cluster_id(daemon.home)?.as_ref() != Some(&new.cluster_id) => {
+            settings::set_membership(daemon.home, alone(&daemon.machine, new.cluster_id))
         }
-        if let Some(token) = &client.config().token {
-            // If this fails, nobody has the token anyway.
-            let _revoked = client.revoke_token(&token.id());
-        }
-    }
-    daemon.stop()?;
-    let files = [ACCESS, CERTIFICATES, REPLICA_DATA, REPLICA_SETTINGS, SECRETS_KEY];
-    files.iter().try_for_each(|name| daemon.home.remove(name))
-}
-
-pub(super) fn is_voter(member: &Member) -> bool {
-    member.role == "voter"
-}
-
-fn own_row(client: &Client, machine: &Machine) -> std::result::Result<Option<Member>, ClientError> {
-    Ok(client.members()?.into_iter().find(|member| Some(member.node_id) == machine.replica_id))
-}
-
-fn change(machine: &Machine) -> ChangeMemberRequest {
-    ChangeMemberRequest {
-        node_id: machine.replica_id.unwrap_or_default(),
-        raft_address: machine.endpoint(machine.ports.raft),
-        client_address: machine.endpoint(machine.ports.client),
-        request_id: request_id(),
-        ..ChangeMemberRequest::default()
+        _ => Ok(()),
     }
 }

@@ -45,28 +45,62 @@ fn delete_orphans(client: &Client) -> Result<()> {
     let mut tokens = client.list_tokens()?;
     tokens.retain(|token| u128::from(token.expires_ms) > now_ms);
     for row in stored {
-        if tokens.iter().all(|token| key(&token.token_id) != row.key) {
+        if tokens.iter().all(|token| !row.key.starts_with(&key(&token.token_id))) {
             client.kv_delete(&row.key)?;
         }
     }
     Ok(())
 }
 
-pub(super) fn open(client: &Client, token: &Token) -> Result<SharedSettings> {
-    let stored = client.kv_get(&key(&token.id()))?;
-    let text = stored.and_then(|(bytes, _)| cipher(token).decrypt(PRINCIPAL, &token.id(), bytes));
-    text.and_then(|text| serde_json::from_str(&text).ok()).ok_or_else(|| {
-        Failure::new("the line is used up", "gridctl member invite, on a replica's machine")
-    })
+/// The invitation of one replica, which the cluster accepts.
+pub(super) struct Permit {
+    /// It has the token.
+    pub(super) client: Client,
+    pub(super) token: Token,
+}
+
+impl Permit {
+    pub(super) fn id(&self) -> String {
+        self.token.id()
+    }
+
+    /// Returns false if another machine has the permit. Several may run one line at the same time.
+    pub(super) fn claim(&self, machine: &str) -> Result<bool> {
+        let key = claim_key(&self.id());
+        let claim = || {
+            self.client.kv_compare_and_set(&key, 0, machine.as_bytes())?;
+            self.client.kv_get(&key)
+        };
+        match claim() {
+            Ok(holder) => Ok(holder.is_some_and(|(name, _)| name == machine.as_bytes())),
+            Err(ClientError::Denied(_)) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Leaves the permit to other machines. After a failure, it stays this one's.
+    pub(super) fn release(&self) {
+        let _released = self.client.kv_delete(&claim_key(&self.id()));
+    }
+
+    pub(super) fn open(&self) -> Result<SharedSettings> {
+        let stored = self.client.kv_get(&key(&self.id()))?;
+        let decrypt = |(bytes, _)| cipher(&self.token).decrypt(PRINCIPAL, &self.id(), bytes);
+        stored.and_then(decrypt).and_then(|text| serde_json::from_str(&text).ok()).ok_or_else(
+            || Failure::new("the line is used up", "gridctl member invite, on a replica's machine"),
+        )
+    }
 }
 
 /// Makes the line useless. A second call does nothing.
 pub(super) fn close(client: &Client, invitation_id: &str) -> Result<()> {
-    client.kv_delete(&key(invitation_id))?;
     match client.revoke_token(invitation_id) {
-        Ok(()) | Err(ClientError::NotFound(_)) => Ok(()),
-        Err(error) => Err(error.into()),
+        Ok(()) | Err(ClientError::NotFound(_)) => {}
+        Err(error) => return Err(error.into()),
     }
+    client.kv_delete(&key(invitation_id))?;
+    client.kv_delete(&claim_key(invitation_id))?;
+    Ok(())
 }
 
 /// Returns an id above `highest_member` that no other call returns.
@@ -84,6 +118,10 @@ pub(super) fn take_replica_id(client: &Client, highest_member: u64) -> Result<u6
 
 fn key(invitation_id: &str) -> String {
     format!("{KEY_PREFIX}{invitation_id}")
+}
+
+fn claim_key(invitation_id: &str) -> String {
+    format!("{}/machine", key(invitation_id))
 }
 
 /// The cluster stores the SHA-256 of the token alone, so the key must differ from that.

@@ -8,30 +8,39 @@ use raftgrid_rpc::token::{Token, TokenKind};
 use raftgrid_terminal::failure::{Failure, Result};
 
 use super::daemon::Daemon;
-use super::home::WORKER_DATA;
+use super::home::{Home, WORKER_DATA};
 use super::network;
-use super::record::{Machine, Stage};
-use crate::context::Context;
+use super::record::{Machine, Program};
+use crate::context::{Context, connect};
 use crate::limits::{CONNECT_TIMEOUT, JOIN_NAME_PAUSE, JOIN_NAME_TIMEOUT, MACHINE_READY_TIMEOUT};
 
-/// Spends a use of the invitation, and starts the worker with a token of its own. So the machine
-/// never stores the invitation. `client` has it, and `cluster` has the endpoints and the authority.
-pub(super) fn join(
+/// Gives the worker a token of its own. So the machine never stores an invitation. `client` has
+/// one, or an admin's token. `cluster` has the endpoints and the authority.
+pub(super) fn register(
     context: &Context,
     daemon: &mut Daemon<'_>,
     client: &Client,
     cluster: &AccessFile,
 ) -> Result<()> {
-    network::check_ports_are_free(&daemon.machine)?;
-    daemon.check_settings()?;
+    daemon.stop(Program::Worker)?;
+    daemon.check_settings(Program::Worker)?;
     let token = Token::generate(TokenKind::Worker);
     take_name(context, daemon, client, &token)?;
     let name = &daemon.machine.name;
     let identity = AccessFile { token: Some(token), ..cluster.clone() }.to_worker_identity(name);
-    daemon.home.write(&identity_file(), &identity)?;
-    daemon.machine.stage = Stage::Ready;
-    daemon.start()?;
-    if wait_until_ready(daemon)? { Ok(()) } else { Err(daemon.failure("doesn't get ready")) }
+    daemon.home.write(&identity_file(), &identity)
+}
+
+/// Returns the worker's access file, if it has one.
+pub(super) fn identity(home: &Home) -> Option<AccessFile> {
+    AccessFile::read(&home.path(&identity_file())).ok()
+}
+
+/// Returns whether the worker has no token, or the cluster refuses it.
+pub(super) fn needs_token(context: &Context, home: &Home) -> bool {
+    let Some(file) = identity(home) else { return true };
+    let ask = || connect(file.client_config().ok()?, &context.global).ok()?.whoami().err();
+    matches!(ask(), Some(ClientError::Denied(_)))
 }
 
 /// Registers `token` for the machine's name. A machine that has lost its disk, or whose last `join`
@@ -60,13 +69,15 @@ fn take_name(context: &Context, daemon: &Daemon<'_>, client: &Client, token: &To
 }
 
 /// Returns the path of the worker's access file, in the machine's folder.
-pub(super) fn identity_file() -> String {
+fn identity_file() -> String {
     format!("{WORKER_DATA}/{WORKER_IDENTITY_FILE}")
 }
 
 /// Returns whether the leader acknowledges the worker's heartbeats.
 pub(super) fn wait_until_ready(daemon: &Daemon<'_>) -> Result<bool> {
-    daemon.wait_until(MACHINE_READY_TIMEOUT, || is_ready(&daemon.machine).unwrap_or(false))
+    daemon.wait_until(Program::Worker, MACHINE_READY_TIMEOUT, || {
+        is_ready(&daemon.machine).unwrap_or(false)
+    })
 }
 
 fn is_ready(machine: &Machine) -> io::Result<bool> {

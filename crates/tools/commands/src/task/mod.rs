@@ -188,6 +188,7 @@ fn show(
         ("uses", measurement::text(used)),
         ("data", brief(&String::from_utf8_lossy(task.get_task_data()))),
         ("result", brief(task.get_result_data())),
+        ("files", task.get_kept_files().to_owned()),
         ("failed", task.get_failure_reason().to_owned()),
         ("pending", task.get_pending_reason().to_owned()),
     ];

@@ -85,6 +85,7 @@ pub(crate) fn json(task: &Task) -> Value {
         "completed_at": task.get_completed_at(),
         "data": json_or_text(&String::from_utf8_lossy(task.get_task_data())),
         "result": json_or_text(task.get_result_data()),
+        "kept_files": task.get_kept_files(),
         "failure_reason": task.get_failure_reason(),
         "pending_reason": task.get_pending_reason(),
     })
