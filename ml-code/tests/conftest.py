@@ -6,7 +6,9 @@ import subprocess
 import sys
 
 import pytest
+import stored_lab as stored
 from dev_cluster import BIN, SOURCES, DevCluster, wait_until
+from lab import Lab
 
 
 def require_programs():
@@ -137,3 +139,21 @@ def local(programs):
 
     with raftgrid.local_cluster(workers=2) as client:
         yield client
+
+
+@pytest.fixture(params=stored.RELEASES, ids=lambda folder: folder.name)
+def stored_lab(request, tmp_path):
+    """The folder with the fixtures of a release, and its machines, which run today's programs."""
+    require_programs()
+    with stored.alone_at_the_addresses(stored.unpack(request.param, tmp_path / "lab")) as machines:
+        stored.start_all(machines)
+        yield request.param, machines
+
+
+@pytest.fixture
+def lab(tmp_path):
+    """Makes machines for `gridctl up` and `gridctl join`. They end with the test."""
+    require_programs()
+    made = Lab(tmp_path)
+    yield made
+    made.close()

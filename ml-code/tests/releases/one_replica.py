@@ -12,7 +12,11 @@ CLIENT_ADDRESS = "127.0.1.39:21001"
 RAFT_ADDRESS = "127.0.1.39:21002"
 PEERS = f"1={RAFT_ADDRESS}/{CLIENT_ADDRESS}"
 RETENTION_AGE = "3650d"
-"""With the default, the jobs of a fixture would be deleted when it is 90 days old."""
+"""With the default, jobs without results would be deleted when the fixture is 90 days old."""
+
+
+def _command(program, *args):
+    return [f"{BIN}/{program}", *args, "--preset", "local", "--http-addr", "off"]
 
 
 class OneReplica(DevCluster):
@@ -26,11 +30,14 @@ class OneReplica(DevCluster):
     def command(self, *args):
         return [f"{BIN}/gridctl", "--endpoints", CLIENT_ADDRESS, *map(str, args)]
 
-    def start(self):
-        """Starts both processes, and waits until the replica answers."""
+    def replica_command(self):
         identity = ["--node-id", "1", "--cluster-name", CLUSTER_NAME, "--data-dir", self.data_dir]
         addresses = ["--client-addr", CLIENT_ADDRESS, "--raft-addr", RAFT_ADDRESS, "--peers", PEERS]
-        replica = self._spawn("controld", *identity, *addresses, "--retention-age", RETENTION_AGE)
+        return _command("controld", *identity, *addresses, "--retention-age", RETENTION_AGE)
+
+    def start(self):
+        """Starts both processes, and waits until the replica answers."""
+        replica = self._spawn(self.replica_command())
         wait_until(
             lambda: (
                 replica.poll() is not None
@@ -46,10 +53,9 @@ class OneReplica(DevCluster):
             "--python",
             sys.executable,
         ]
-        self._spawn("workerd", *own, "--endpoints", CLIENT_ADDRESS)
+        self._spawn(_command("workerd", *own, "--endpoints", CLIENT_ADDRESS))
 
-    def _spawn(self, program, *args):
-        words = [f"{BIN}/{program}", *args, "--preset", "local", "--http-addr", "off"]
+    def _spawn(self, words):
         self._processes.append(subprocess.Popen(words, env=self.environ))
         return self._processes[-1]
 
