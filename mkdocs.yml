@@ -112,6 +112,7 @@ nav:
           - how-to/diagnose.md
           - how-to/upgrade.md
           - how-to/back-up-and-restore.md
+          - how-to/size-the-disks.md
           - how-to/mirror-artifacts.md
           - how-to/replace-a-replica.md
           - how-to/recover-from-a-lost-majority.md
