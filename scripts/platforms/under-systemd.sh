@@ -55,7 +55,8 @@ as_anna $line --service --name anna --ports 1025,1026,1027 --python python3
 systemctl is-enabled raftgrid raftgrid-replica
 as_anna systemctl --user is-enabled raftgrid
 ok 'root and a user have a service that starts at boot'
-[ "$(gridctl task run --require node!=anna -- sh -c 'echo "$NCCL_DEBUG$HF_TOKEN"')" = "$NCCL_DEBUG" ]
+inherited=$(gridctl task run --require node!=anna -- sh -c 'echo "$NCCL_DEBUG$HF_TOKEN"')
+[ "$inherited" = "$NCCL_DEBUG" ]
 [ "$(gridctl task run --require node=anna -- sh -c 'ulimit -n')" -gt 1024 ]
 ok 'a service keeps the variables that tasks inherit, and may open many files'
 for home in /root /home/anna; do
