@@ -3,6 +3,7 @@
 import ctypes
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -155,3 +156,42 @@ def test_a_full_cluster_names_what_is_largest(lab):
     (first.home / "more").write_bytes(b"m" * 2_000_000)
     refused = first.run("artifact", "push", "more", "more", "--timeout", "2s", check=False)
     assert "the largest are artifact large (3 MB), artifact small" in refused.stderr
+
+
+def test_a_site_uploads_only_declared_outputs(lab):
+    [first] = lab.found("first")
+    first.run("down")
+    with open(first.folder / "worker.toml", "a") as settings:
+        settings.write('labels = ["site=north"]\n')
+    first.run("up")
+    first.shell("echo a > model; echo b > patients", "--id", "fit", "--outputs", "model")
+    assert first.read("fit/outputs/model") == b"a\n"
+    assert "patients" not in first.run("artifact", "ls", "--all").stdout
+    kept = first.json("task", "describe", "fit")["kept_files"].removeprefix("first:")
+    assert (Path(kept) / "patients").read_text() == "b\n"
+
+
+def test_an_explicit_age_deletes_results(lab):
+    [first] = lab.found("first")
+    first.shell("echo a > model", "--id", "fit")
+    first.run("down")
+    with open(first.folder / "controld.toml", "a") as settings:
+        settings.write('[retention]\nage = "1s"\n')
+    first.run("up")
+    wait_until(lambda: "fit/files/model" not in first.run("artifact", "ls", "--all").stdout)
+    assert first.run("task", "describe", "fit", check=False).returncode == 1
+
+
+def test_small_jobs_do_not_push_out_a_snapshot(lab):
+    [first] = lab.found("first")
+    first.run("down")
+    with open(first.folder / "controld.toml", "a") as settings:
+        settings.write("[retention]\nmax = 1\n")
+    first.run("up")
+    first.shell("mkdir out; echo w > out/model", "--id=fit", "--gang=1", "--checkpoints=out")
+    for name in "small", "newer":
+        first.shell("true", "--id", name, "--gang=1")
+    first.run("debug", "set-time", "--unix-ms", int((time.time() + 100 * 86_400) * 1_000))
+    wait_until(lambda: first.run("job", "describe", "newer", check=False).returncode)
+    first.run("artifact", "get", "fit/checkpoints", "out")
+    assert (first.home / "out/model").read_text() == "w\n"
