@@ -70,6 +70,13 @@ class Machine:
 
         wait_until(is_there)
 
+    def restart_with(self, file, setting):
+        """Appends lines to a file of settings."""
+        self.run("down")
+        with open(self.folder / file, "a") as settings:
+            settings.write(f"{setting}\n")
+        self.run("up")
+
     def kill(self):
         """Ends the machine's processes as a crash does."""
         for pid in self.processes():

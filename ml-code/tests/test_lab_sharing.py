@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from dev_cluster import wait_until
+from machines import Machines, require_mounts
 
 pytestmark = pytest.mark.processes
 
@@ -146,10 +147,7 @@ def test_job_rm_reaches_a_worker_that_was_away(lab):
 
 def test_a_full_cluster_names_what_is_largest(lab):
     [first] = lab.found("first")
-    first.run("down")
-    with open(first.folder / "controld.toml", "a") as settings:
-        settings.write('[artifacts]\nbytes_max = "4MB"\n')
-    first.run("up")
+    first.restart_with("controld.toml", '[artifacts]\nbytes_max = "4MB"')
     wait_until(lambda: "4000000" in first.run("-o", "json", "artifact", "ls", "--usage").stdout)
     first.push("small", b"s" * 1_000)
     first.push("large", b"l" * 3_000_000)
@@ -160,10 +158,7 @@ def test_a_full_cluster_names_what_is_largest(lab):
 
 def test_a_site_uploads_only_declared_outputs(lab):
     [first] = lab.found("first")
-    first.run("down")
-    with open(first.folder / "worker.toml", "a") as settings:
-        settings.write('labels = ["site=north"]\n')
-    first.run("up")
+    first.restart_with("worker.toml", 'labels = ["site=north"]')
     first.shell("echo a > model; echo b > patients", "--id", "fit", "--outputs", "model")
     assert first.read("fit/outputs/model") == b"a\n"
     assert "patients" not in first.run("artifact", "ls", "--all").stdout
@@ -171,23 +166,49 @@ def test_a_site_uploads_only_declared_outputs(lab):
     assert (Path(kept) / "patients").read_text() == "b\n"
 
 
+def test_a_worker_with_a_list_of_code_uploads_only_declared_outputs(lab):
+    [first] = lab.found("first")
+    accepted = first.home / "accepted"
+    accepted.touch()
+    first.restart_with("worker.toml", f'accept_code = "{accepted}"')
+    script = "echo a > model; echo b > patients"
+    first.shell(script, "--id", "fit", "--outputs", "model", "--detach")
+    wait_until(lambda: "accept the code " in first.run("task", "describe", "fit").stdout)
+    accepted.write_text(first.run("task", "describe", "fit").stdout.split("the code ")[1][:64])
+    wait_until(lambda: first.json("task", "describe", "fit")["status"] == "completed")
+    assert first.read("fit/outputs/model") == b"a\n"
+    assert "patients" not in first.run("artifact", "ls", "--all").stdout
+
+
+def test_a_worker_without_room_for_kept_files_refuses_work_until_job_rm(tmp_path):
+    require_mounts()
+    machines = Machines(tmp_path, names=())
+    grid = machines.grid
+    try:
+        machines.start("small", size="100m")
+        # Its size is above the budget, and its content fills the disk.
+        fill = "head -c 60M /dev/urandom > model; truncate -s 2G model"
+        grid.run("task", "run", "--id", "filler", "--gang", "1", "--", "sh", "-c", fill)
+        wait_until(lambda: "until job rm" in grid.run("node", "describe", "small").stdout)
+        grid.run("task", "run", "--id", "next", "--detach", "--", "true")
+        assert grid.json("task", "describe", "next")["status"] == "pending"
+        grid.run("job", "rm", "filler")
+        wait_until(lambda: grid.json("task", "describe", "next")["status"] == "completed")
+    finally:
+        machines.stop()
+
+
 def test_an_explicit_age_deletes_results(lab):
     [first] = lab.found("first")
     first.shell("echo a > model", "--id", "fit")
-    first.run("down")
-    with open(first.folder / "controld.toml", "a") as settings:
-        settings.write('[retention]\nage = "1s"\n')
-    first.run("up")
+    first.restart_with("controld.toml", '[retention]\nage = "1s"')
     wait_until(lambda: "fit/files/model" not in first.run("artifact", "ls", "--all").stdout)
     assert first.run("task", "describe", "fit", check=False).returncode == 1
 
 
 def test_small_jobs_do_not_push_out_a_snapshot(lab):
     [first] = lab.found("first")
-    first.run("down")
-    with open(first.folder / "controld.toml", "a") as settings:
-        settings.write("[retention]\nmax = 1\n")
-    first.run("up")
+    first.restart_with("controld.toml", "[retention]\nmax = 1")
     first.shell("mkdir out; echo w > out/model", "--id=fit", "--gang=1", "--checkpoints=out")
     for name in "small", "newer":
         first.shell("true", "--id", name, "--gang=1")

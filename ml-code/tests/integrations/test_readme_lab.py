@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from dev_cluster import wait_until
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.campaign]
 
 README = (Path(__file__).parents[3] / "README.md").read_text()
 SCRIPT = """

@@ -14,7 +14,7 @@ use crate::limits::BOOTSTRAP_ANSWER_TIMEOUT;
 use crate::methods::PEER_CHECK_BOOTSTRAP;
 
 /// Returns whether the `member` with this address now belongs to a successor of the cluster of
-/// `own`, whose log ends at `last_index`. Returns false if it doesn't answer. Blocks.
+/// `own`. `last_index` is the end of the own log. Returns false if it doesn't answer. Blocks.
 pub fn is_in_successor(
     dialer: &Dialer,
     own: &Identity,

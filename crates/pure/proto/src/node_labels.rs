@@ -2,7 +2,7 @@
 
 use crate::v1::Node;
 
-/// Its value is the only principal whose tasks the node runs.
+/// The node runs only the tasks of the principal in its value.
 pub const ONLY_FOR: &str = "raftgrid.only_for";
 /// Its value says why the node can't confine the tasks of other users.
 pub const ONLY_BECAUSE: &str = "raftgrid.only_because";

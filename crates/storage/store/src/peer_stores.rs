@@ -18,7 +18,7 @@ use crate::error::StoreError;
 use crate::layout::Layout;
 use crate::limits::MEMBERS_MAX;
 
-/// Stands in place of the own store of a fenced replica. It is no random UUID.
+/// Replaces the id of the own store in a fenced replica. It is no random UUID.
 const FENCED: [u8; 16] = [0xff; 16];
 
 /// Newest format of the file that this program knows.

@@ -10,7 +10,7 @@ use crate::failure::{Answer, Failure};
 use crate::shared::Core;
 
 const NAMED_MAX: usize = 3;
-/// The same reason stands for other limits, such as the number of tasks.
+/// Other limits have the same reason, such as the number of tasks.
 const WORDS_OF_SPACE: [&str; 3] = ["disk", "space", "bytes"];
 
 /// Returns the answer, with the largest jobs and artifacts that the caller sees if it is such a

@@ -146,7 +146,7 @@ pub(super) fn withdraw(daemon: &mut Daemon<'_>) -> Result<()> {
             remove(&client, own.node_id)?;
         }
         if let Some(token) = &client.config().token {
-            // If this fails, nobody has the token anyway.
+            // A failure does no harm, because only this process has the token.
             let _revoked = client.revoke_token(&token.id());
         }
         daemon.machine.stage = Stage::Ready;

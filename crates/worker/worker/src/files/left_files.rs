@@ -124,7 +124,7 @@ impl LeftFiles {
         }
     }
 
-    /// Deletes a note whose files are gone, and returns whether it did.
+    /// Deletes a note if its files are gone, and returns whether it did.
     fn remove_if_empty(&self, path: &Path) -> bool {
         let _held = self.lock.lock();
         let has_workspace = read(path).and_then(|it| it.workspace).is_some_and(|it| it.exists());
