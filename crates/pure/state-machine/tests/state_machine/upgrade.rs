@@ -8,7 +8,7 @@ use raftgrid_state_machine::{
 
 use crate::common::*;
 
-/// The longest key in bytes at cluster version 1.
+/// The longest key in bytes before that version.
 const SHORT: usize = 4 << 10;
 
 fn put(key_bytes: usize) -> Kind {
@@ -25,8 +25,9 @@ fn a_new_command_is_refused_until_the_cluster_reaches_its_version() {
     let mut world = World::new();
     world.ok(put(SHORT));
     // An older leader can propose it. The reply is saved, so it must be that of the older binary.
+    world.ok(set(CLUSTER_VERSION - 1));
     world.must(put(SHORT + 1), Outcome::INVALID);
-    world.ok(set(2));
+    world.ok(set(CLUSTER_VERSION));
     world.ok(put(NEWEST_KEY_BYTES_MAX));
     world.must(put(NEWEST_KEY_BYTES_MAX + 1), Outcome::INVALID);
 }
