@@ -124,7 +124,15 @@ def images(image: Path) -> None:
         lambda: "is missing" in shell("gridctl task describe missing"),
     )
     check(gridctl("task describe missing")["status"] != "failed", "it uses up no retry")
-    check_engine("apptainer", calm)
+    if has_all_capabilities():
+        check_engine("apptainer", calm)
+    else:
+        print("skipped: Apptainer needs all capabilities of root, and this machine withholds some")
+
+
+def has_all_capabilities() -> bool:
+    last = int(Path("/proc/sys/kernel/cap_last_cap").read_text())
+    return f"CapPrm:\t{(2 << last) - 1:016x}" in Path("/proc/self/status").read_text()
 
 
 if __name__ == "__main__":
