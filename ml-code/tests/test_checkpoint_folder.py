@@ -8,6 +8,7 @@ import collections
 import json
 import os
 import shutil
+import tarfile
 import tempfile
 from pathlib import Path
 
@@ -15,7 +16,7 @@ import pytest
 from conftest import hide_environment
 from dev_cluster import wait_until
 from machines import Machines, require_mounts
-from puppet import files, load
+from puppet import files, load, write
 
 pytestmark = pytest.mark.processes
 
@@ -132,11 +133,133 @@ def test_all_files_return_to_the_same_path_after_the_loss_of_all_machines(machin
     wait_until(lambda: not list(machines.folder.glob("[ab]/raftgrid-job-*")))
 
 
-def test_a_best_checkpoint_that_only_one_machine_has_gives_a_warning(job):
+def test_a_trainer_that_will_load_another_machine_s_checkpoint_stops_at_its_first_save(job):
     job.start(*SOON_QUIET)
-    job.save_as_trainer(5, '{"best_model_checkpoint": "out/checkpoint-5"}')
-    job.wait_for("checkpoint-5")
-    assert "load_best_model_at_end" in job.grid.run("job", "describe", job.name).stdout
+    settings = "pickle.dumps({'load_best_model_at_end': True}, 2)"
+    job.run(0, "import pickle; os.makedirs('out/checkpoint-5')")
+    job.run(0, f"Path('out/checkpoint-5/training_args.bin').write_bytes({settings})")
+    job.save_as_trainer(5)
+    assert "--save_on_each_node" in job.wait_for_pause()
+    assert job.status()["newest"] == "checkpoint-5"
+
+
+def test_a_rank_that_reads_what_another_machine_has_replaced_stops_the_job(job):
+    job.start(*NEVER_QUIET)
+    job.run(0, "save('out/best.ckpt', 1); save('out/1.ckpt', 1)")
+    job.wait_for("1.ckpt")
+    job.crash()
+    job.run(0, "load('out/1.ckpt'); save('out/best.ckpt', 2); save('out/2.ckpt', 2)")
+    job.wait_for("2.ckpt")
+    job.send(1, "while load('out/best.ckpt'): time.sleep(0.1)")
+    assert "member 1 has read best.ckpt" in job.wait_for_pause()
+
+
+def test_a_folder_that_is_cleared_before_each_save_has_all_shards_after_a_restart(job):
+    job.start(*NEVER_QUIET, "--checkpoint-marker", "DONE")
+    for step in (1, 2, 3):
+        job.run(0, "import shutil; shutil.rmtree('out/last', ignore_errors=True)")
+        for rank in (1, 0):
+            job.run(rank, f"save('out/last/shard_{rank}.pt', {step})")
+        job.run(0, "write('out/last/DONE')")
+        wait_until(lambda step=step: job.status()["version"] >= step)
+        job.crash()
+        assert job.ask(0, "[load(f'out/last/shard_{it}.pt') for it in (0, 1)]") == [str(step)] * 2
+
+
+def test_a_marker_does_not_accept_the_shard_of_the_next_save(job):
+    job.start(*SOON_QUIET, "--checkpoint-marker", "DONE")
+    job.run(1, "save('out/last/shard_1.pt', 1); time.sleep(0.2); save('out/last/shard_1.pt', 2)")
+    job.run(0, "save('out/last/shard_0.pt', 1); write('out/last/DONE')")
+    wait_until(lambda: "are from different saves" in job.status()["warning"])
+    job.run(0, "save('out/last/shard_0.pt', 2); write('out/last/DONE')")
+    wait_until(lambda: job.status()["version"])
+    assert [load(it) for it in job.fetch().glob("last/shard_*")] == ["2", "2"]
+
+
+def test_what_rank_0_renames_or_copies_has_the_shards_of_all_machines(job):
+    job.start(*SOON_QUIET, "--checkpoint-marker", "DONE")
+    job.run(0, "import shutil")
+    for step in (1, 2):
+        for rank in (1, 0):
+            job.run(rank, f"save('out/tmp/shard_{rank}.pt', {step})")
+        job.run(0, f"write('out/tmp/DONE'); os.rename('out/tmp', 'out/step-{step}')")
+        job.wait_for(f"step-{step}")
+    job.run(0, "shutil.copytree('out/step-1', 'out/best')")
+    job.finish()
+    snapshot = job.fetch()
+    shards = {str(it.relative_to(snapshot)): load(it) for it in snapshot.rglob("shard_*")}
+    steps = {"step-1": "1", "step-2": "2", "best": "1"}
+    assert shards == {f"{top}/shard_{it}.pt": steps[top] for top in steps for it in (0, 1)}
+
+
+def test_a_job_does_not_complete_with_a_copy_that_lacks_a_shard(job):
+    job.start(*NEVER_QUIET)
+    for rank in (1, 0):
+        job.run(rank, f"save('out/step-1/shard_{rank}.pt', 1)")
+    job.run(0, "os.system('cp -r out/step-1 out/best')")
+    for rank in (0, 1):
+        job.send(rank, "sys.exit()")
+    assert "without the part that member 1 has" in job.wait_for_pause()
+
+
+def test_files_that_are_copied_with_their_old_times_stay(job):
+    job.start(*SOON_QUIET)
+    replace = "shutil.rmtree('out/best', ignore_errors=True); shutil.copytree('new', 'out/best')"
+    for step in (1, 2):
+        job.run(0, f"import shutil; save('new/{step}.pt', 1); os.utime('new/{step}.pt', (7, 7))")
+        job.run(0, f"{replace}; save('out/{step}.ckpt', 1)")
+        job.wait_for(f"{step}.ckpt")
+        assert job.ask(0, "files('out/best')") == files(job.fetch() / "best") == [f"{step}.pt"]
+        job.crash()
+        job.run(0, f"load('out/{step}.ckpt')")
+
+
+def test_a_large_log_and_older_saves_follow_the_newest_one(job):
+    job.start(*NEVER_QUIET, "--checkpoint-marker", "DONE")
+    job.run(0, "write('out/train.log', 'x' * (9 << 20))")
+    job.run(0, "for n in 1, 2, 3: write(f'new/step-{n}/a.bin', str(n) * (5 << 20))")
+    job.run(0, "for n in 1, 2, 3: write(f'new/step-{n}/DONE')")
+    job.run(0, "os.rename('new', 'out/run')")
+    wait_until(lambda: job.status()["version"] == 4)
+
+    def paths(version):
+        return job.grid.json("artifact", "describe", f"{job.name}/checkpoints@{version}")["paths"]
+
+    assert "run/step-1" not in paths(2) and "train.log" not in paths(3)
+    assert {"run/step-1/a.bin", "train.log"} <= set(paths(4))
+    assert job.status()["newest"] == "run/step-3"
+
+
+def test_a_damaged_snapshot_gives_way_to_the_one_before(machines, job):
+    job.start(*NEVER_QUIET)
+    for step in (1, 2):
+        job.run(0, f"save('out/last.ckpt', '{step}' * {step * 7_001})")
+        wait_until(lambda step=step: job.status()["version"] == step)
+    size = job.ask(0, "os.path.getsize('out/last.ckpt')")
+    [chunk] = (it["artifact"] for it in job.grid.json("artifact", "ls") if it["bytes"] == size)
+    for fragment in machines.folder.glob(f"cluster/**/blobs/{chunk}/*"):
+        fragment.write_bytes(b"X" + fragment.read_bytes()[1:])
+    machines.replace()
+    job.attempt += 2
+    assert job.ask(1, "load('out/last.ckpt')[0]") == "1"
+    assert "@2 is damaged" in job.status()["notes"][0]
+
+
+def test_the_output_of_a_gang_has_the_files_of_all_members(job):
+    job.start("--outputs", "final", "--outputs", "score")
+    for rank in (0, 1):
+        job.run(
+            rank, f"write('final/part-{rank}'); write('final/config'); write('score', '{rank}')"
+        )
+        job.run(rank, f"write('final/state', '{rank}'); write('out/model')")
+    job.finish()
+    job.grid.run("artifact", "get", f"{job.name}/outputs/final.tar", job.folder / "final.tar")
+    with tarfile.open(job.folder / "final.tar") as archive:
+        names = sorted(Path(it.name).name for it in archive if it.isfile())
+    assert names == ["config", "part-0", "part-1", "state", "state.rank-1"]
+    for name, text in ("score", "0"), ("score.rank-1", "1"):
+        job.grid.run("artifact", "get", f"{job.name}/outputs/{name}", job.folder / name)
+        assert (job.folder / name).read_text() == text
 
 
 def test_a_program_that_does_not_resume_pauses_its_job_until_it_gets_the_arguments(job):
@@ -218,13 +341,16 @@ def test_a_checkpoint_that_rank_0_deletes_goes_from_all_machines(job):
     wait_until(lambda: job.ask(1, "os.listdir('out')") == ["checkpoint-15"])
 
 
-def test_one_file_of_several_machines_is_that_of_the_lowest_rank(job):
+def test_each_rank_gets_its_own_version_of_a_file_back(machines, job):
     job.start(*NEVER_QUIET, path="snapshot.pt")
-    job.run(0, "save('snapshot.pt', 'of rank 0')")
-    job.run(1, "save('snapshot.pt', 'of rank 1')")
+    for rank in (0, 1):
+        job.run(rank, f"save('snapshot.pt', 'of rank {rank}')")
     job.finish()
-    assert load(job.fetch()) == "of rank 0"
-    assert "lowest rank" in job.status()["notes"][0]
+    fetched = job.fetch()
+    assert [load(fetched), load(f"{fetched}.rank-1")] == ["of rank 0", "of rank 1"]
+    job.grid.run("job", "resume", job.name)
+    job.attempt += 1
+    assert [job.ask(rank, "load('snapshot.pt')") for rank in (0, 1)] == ["of rank 0", "of rank 1"]
 
 
 def test_a_failing_start_tries_the_newest_snapshot_twice_and_the_previous_one_once(job):
@@ -304,6 +430,20 @@ def test_an_absolute_folder_on_each_machine_is_restored(machines, job):
     assert [job.ask(rank, f"files('{path}')") for rank in (0, 1)] == [["1.ckpt"]] * 2
 
 
+def test_a_resume_leaves_the_files_of_people_and_what_they_have_deleted(job, tmp_path):
+    path = tmp_path / "runs"
+    job.start(*NEVER_QUIET, "--resume-args", "{checkpoint}", path=path, gang="1")
+    job.run(0, f"save('{path}/1.ckpt', 1); save('{path}/2.ckpt', 2)")
+    job.finish(ranks=[0])
+    (path / "2.ckpt").unlink()
+    for name in "notes.md", "export/model.onnx":
+        write(path / name)
+    job.grid.run("job", "resume", job.name)
+    job.attempt += 1
+    assert job.ask(0, "sys.argv[2]") == f"{path}/1.ckpt"
+    assert files(path) == ["1.ckpt", "export/model.onnx", "notes.md"]
+
+
 def test_shared_storage_is_neither_restored_nor_cleaned(job, tmp_path):
     path = tmp_path / "shared"
     job.start(*NEVER_QUIET, "--resume-args", "{checkpoint}", path=path)
@@ -332,9 +472,12 @@ def test_a_folder_with_files_of_somebody_else_is_refused_once(job, tmp_path):
     assert [task["attempt"] for task in job.describe()["tasks"]] == [1]
 
 
-def test_members_on_one_machine_share_their_folder(cluster, tmp_path):
+def test_members_on_one_machine_have_their_own_folders(cluster, tmp_path):
     job = Puppets(cluster(workers=2, slots=1), tmp_path)
     job.start(*SOON_QUIET)
+    job.run(0, "write('data.bin')")
+    assert job.ask(1, "os.path.exists('data.bin')") is False
+    assert job.ask(0, "os.getcwd()").endswith("/code")
     job.save_as_trainer(5)
     job.wait_for("checkpoint-5")
     job.run(1, "save('out/checkpoint-10/rng_state_1.pth', 1)")

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::harness::gradient::{Case, Tensor, tensor_file};
-use crate::harness::trainer::{Heartbeats, Nodes, SHARDS, job, submit};
+use crate::harness::trainer::{Heartbeats, Nodes, SHARDS, final_model, submit};
 use crate::harness::{Cluster, wait_for};
 use raftgrid_client::{Client, ClientConfig, ClientError, Upload};
 use raftgrid_proto::v1::*;
@@ -83,9 +83,7 @@ fn a_transfer_resumes_at_the_last_complete_chunk_after_a_broken_connection() {
         }
         (given.len() == SHARDS as usize).then_some(())
     });
-    wait_for("the end of the job", || {
-        Some(job(&client, "broken")).filter(|job| job.phase == JobPhase::JOB_COMPLETED).map(drop)
-    });
+    final_model(&client, "broken");
 }
 
 fn download_over_two_broken_connections(server: &str, mut request: ModelRequest, model: &[u8]) {

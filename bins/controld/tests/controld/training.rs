@@ -207,22 +207,16 @@ fn a_script_that_raises_fails_the_job_with_one_line_that_names_the_error() {
 
 #[test]
 #[ignore = "needs the Python packages of `make test`"]
-fn a_script_that_raises_after_the_last_round_causes_a_warning() {
+fn a_script_that_raises_after_the_last_round_fails_its_job_and_keeps_the_model() {
     let cluster = with_workers(1);
-    train(
-        &cluster,
-        "late",
-        "raises_late.py",
-        &["--shards", "2", "--trainers", "1", "--rounds", "2"],
-        &[],
-    );
-    wait_for("the warning", || {
-        let (code, out, errors) = cluster.gridctl(&["job", "wait", "late", "--timeout", "120s"]);
-        assert_eq!(code, 0, "{out}{errors}");
-        errors
-            .contains("failed after the last round: ValueError: the report has no folder")
-            .then_some(())
-    });
+    let flags =
+        ["--shards", "2", "--trainers", "1", "--rounds", "2", "--set", "task.max_retries=1"];
+    train(&cluster, "late", "raises_late.py", &flags, &[]);
+    let (code, out, errors) = cluster.gridctl(&["job", "wait", "late", "--timeout", "120s"]);
+    assert_eq!(code, 1, "{out}{errors}");
+    assert!(errors.contains("failed after the last round: "), "{errors}");
+    assert!(errors.contains("ValueError: the report has no folder"), "{errors}");
+    assert_eq!(cluster.gridctl(&["artifact", "get", "late/model@2", "-o", "/dev/null"]).0, 0);
 }
 
 #[test]

@@ -14,6 +14,7 @@ use raftgrid_proto::v1::{
 use serde::Serialize;
 use serde_json::{Map, Value as Json, json};
 
+use crate::default_gpus;
 use crate::error::{Error, Result};
 use crate::files::{Files, LocalFiles, folder_of};
 use crate::{constraints, inputs, keys, overrides, requirements};
@@ -141,6 +142,7 @@ pub fn parse_with(
     }
     let task = file.task.or_else(|| scripts.project_file().map(|_| keys::Task::default()));
     spec.task = task.map(|task| task_spec(task, &mut scripts)).transpose()?.into();
+    default_gpus::apply(&mut spec, files, scripts.travelling());
     inputs::keep_within_run(&mut spec);
     inputs::anchor(&mut spec, folder)
         .map_err(|error| Error::new(format!("failed to find the inputs: {error}"), HINT))?;
@@ -318,6 +320,7 @@ fn task_spec(task: keys::Task, scripts: &mut Scripts<'_>) -> Result<TaskSpec> {
         spread_over: task.spread_over,
         secrets: task.secrets.into(),
         image: task.image,
+        gpus_if_any: if task.gpus.is_none() { default_gpus::NOT_GIVEN } else { 0 },
         outputs: task.outputs.into(),
         optional_outputs: task.optional_outputs.into(),
         ..TaskSpec::default()
@@ -335,7 +338,7 @@ fn task_spec(task: keys::Task, scripts: &mut Scripts<'_>) -> Result<TaskSpec> {
     let resources = spec.mut_resources();
     resources.cpu_milli = task.cpus.0;
     resources.memory_bytes = task.memory.0;
-    resources.gpus = task.gpus;
+    resources.gpus = task.gpus.unwrap_or_default();
     resources.slots = task.slots;
     let memory_limit = task.memory_limit.unwrap_or(task.memory).0;
     if memory_limit > 0 {

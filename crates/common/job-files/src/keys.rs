@@ -55,7 +55,7 @@ pub(crate) struct Task {
     pub(crate) cpus: Cores,
     pub(crate) memory: Bytes,
     pub(crate) memory_limit: Option<Bytes>,
-    pub(crate) gpus: u32,
+    pub(crate) gpus: Option<u32>,
     pub(crate) slots: u32,
     pub(crate) priority: i32,
     pub(crate) queue: String,

@@ -9,6 +9,7 @@
 //! ```
 
 pub mod constraints;
+mod default_gpus;
 mod error;
 mod files;
 pub mod inputs;

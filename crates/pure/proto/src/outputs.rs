@@ -58,3 +58,8 @@ pub fn is_result_of(step: &DagTask, artifact: &str) -> bool {
 pub fn is_origin_in(step: &DagTask, origin: &str) -> bool {
     step.has_train() && origin.split('@').next() == Some(step.get_name())
 }
+
+/// Returns the path for the file of a rank, if a lower rank has another file at the same path.
+pub fn variant_name(path: &str, rank: u32) -> String {
+    format!("{path}.rank-{rank}")
+}

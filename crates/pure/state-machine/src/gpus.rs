@@ -1,6 +1,7 @@
 //! Which GPUs of a node a task can get. Each card must satisfy the task's constraints by itself.
 
-use raftgrid_proto::v1::{Constraint, Gpu, Node, Task};
+use raftgrid_proto::task_types::TRAIN;
+use raftgrid_proto::v1::{Constraint, Gpu, Node, Task, TaskStatus};
 
 use crate::attributes::{is_about_gpus, matches, value_of_gpu};
 
@@ -47,4 +48,14 @@ pub(crate) fn mark(node: &mut Node, ids: &[String], is_taken: bool) {
         .iter_mut()
         .filter(|gpu| ids.contains(&gpu.id))
         .for_each(|gpu| gpu.is_taken = is_taken);
+}
+
+/// Whether a task waits for a node without the GPUs that it takes if there are any. A trainer that
+/// has run keeps its processor, because other hardware gives other bits.
+pub(crate) fn waits_without(task: &Task) -> bool {
+    let spec = task.get_spec();
+    spec.gpus_if_any > 0
+        && spec.get_resources().gpus == 0
+        && task.status == TaskStatus::PENDING
+        && (task.task_type != TRAIN || task.attempt == 0)
 }

@@ -330,7 +330,7 @@ fn check_job(
     let rounds = crate::round_policy::RoundPolicy::from_job(row).rounds;
     let is_done = job.rounds_committed == rounds || job.stopped;
     let has_outputs = raftgrid_proto::outputs::declared(job.get_spec().get_task()).next().is_some();
-    let waits_for_trainers = has_outputs || job.pins_shards;
+    let waits_for_trainers = has_outputs || job.pins_shards || row.restarts_trainers;
     let fits_phase = match job.phase {
         JobPhase::JOB_COMPLETED => is_done,
         JobPhase::JOB_STORING => is_done && (row.awaits_model || (waits_for_trainers && open > 0)),

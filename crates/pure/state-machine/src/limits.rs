@@ -363,3 +363,5 @@ pub const CHUNKS_SWEPT_MAX: usize =
 pub const NEWEST_SNAPSHOT_TRIES: u32 = 2;
 /// Notes about one checkpoint folder.
 pub const CHECKPOINT_NOTES_MAX: usize = 8;
+/// Outputs of a job. Beyond them, a file of another rank keeps only its task's name.
+pub const JOB_OUTPUTS_MAX: usize = 256;

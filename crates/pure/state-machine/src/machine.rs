@@ -65,6 +65,11 @@ impl<'a> Machine<'a> {
         }
     }
 
+    /// Whether all replicas know the rules of this cluster version.
+    pub(crate) fn has_version(&self, version: u64) -> bool {
+        self.meta.cluster_version >= version
+    }
+
     /// Cluster time in milliseconds.
     pub(crate) fn now_ms(&self) -> u64 {
         self.meta.cluster_time_ms

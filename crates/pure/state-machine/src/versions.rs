@@ -4,8 +4,11 @@
 /// in the table `Retention`.
 pub const OWNERS_AND_RESULTS: u64 = 2;
 
+/// From this version on, a job completes only with whole and current results.
+pub const WHOLE_RESULTS: u64 = 3;
+
 /// The newest cluster version that this binary knows.
 ///
 /// The feature `next-version` adds an artificial one, so that tests can upgrade a cluster.
 pub const CLUSTER_VERSION: u64 =
-    if cfg!(feature = "next-version") { crate::next_version::SINCE } else { OWNERS_AND_RESULTS };
+    if cfg!(feature = "next-version") { crate::next_version::SINCE } else { WHOLE_RESULTS };

@@ -189,3 +189,6 @@ const _: () = assert!(
 );
 const _: () = assert!(READ_INDEX_TIMEOUT_MS < READ_WAIT_MS);
 const _: () = assert!(FEED_BYTES_MIN <= FEED_BYTES_MAX);
+
+/// A job fails if its last model can't be stored so many times, although all replicas answer.
+pub(crate) const LAST_MODEL_ATTEMPTS_MAX: u32 = 6;

@@ -19,9 +19,9 @@ pub(crate) fn control_plane_error(error: ClientError) -> ControlPlaneError {
         ClientError::Unavailable { cause, .. } => ControlPlaneError::Unavailable(cause),
         ClientError::Deadline(_)
         | ClientError::Busy(_)
-        | ClientError::Full(_)
         | ClientError::RateLimited { .. }
         | ClientError::Bytes(_) => ControlPlaneError::Unavailable(text),
+        ClientError::Full(_) => ControlPlaneError::Full(text),
         ClientError::StaleLease(message) => ControlPlaneError::StaleLease(message),
         ClientError::Precondition(message)
         | ClientError::InUse { cause: message, .. }

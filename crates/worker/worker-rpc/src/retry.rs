@@ -60,7 +60,9 @@ pub(crate) fn retry_until_fenced<T>(
 /// Converts an error of the control plane for the process.
 pub(crate) fn control_plane_status(error: &ControlPlaneError) -> RpcStatus {
     let (code, message) = match error {
-        ControlPlaneError::Unavailable(message) => (RpcStatusCode::UNAVAILABLE, message),
+        ControlPlaneError::Unavailable(message) | ControlPlaneError::Full(message) => {
+            (RpcStatusCode::UNAVAILABLE, message)
+        }
         ControlPlaneError::StaleLease(message) => {
             return stale_lease(message.clone());
         }

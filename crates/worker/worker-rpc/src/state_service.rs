@@ -49,7 +49,7 @@ impl StateService {
                 "must name a shard of the job, and a state that can be stored",
             ));
         }
-        let mut file = StateFile::default();
+        let mut file = StateFile::with_digest(head.take_blake3());
         while let Some(part) = next_part()? {
             let left_bytes = head.total_bytes - file.total_bytes();
             if part.length.max(part.data.len() as u64) > left_bytes {

@@ -47,6 +47,8 @@ pub struct WorkerConfig {
     pub gpus: Vec<Gpu>,
     /// The machine has nvidia-smi, so health checks look for GPUs again.
     pub gpus_are_real: bool,
+    /// The machine has GPUs, but their driver failed at the start.
+    pub has_broken_gpus: bool,
     /// Numbers or UUIDs of the GPUs that the worker may use. `None`: what its environment says.
     pub allowed_gpus: Option<Vec<String>>,
     /// The most that the worker offers, in thousandths of a core. `None`: all that it was given.
@@ -119,6 +121,7 @@ impl WorkerConfig {
             endpoints: Vec::new(),
             gpus: Vec::new(),
             gpus_are_real: false,
+            has_broken_gpus: false,
             allowed_gpus: None,
             cpu_milli: None,
             memory_bytes: None,

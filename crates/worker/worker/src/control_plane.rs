@@ -19,6 +19,9 @@ pub enum ControlPlaneError {
     /// No replica responded, or there is no leader. Retry.
     #[error("failed to reach the control plane: {0}")]
     Unavailable(String),
+    /// A disk or a limit of the cluster is used up. Retry, and tell the user.
+    #[error("{0}")]
+    Full(String),
     /// Another attempt has the lease. Stop.
     #[error("failed: the lease was lost: {0}")]
     StaleLease(String),
@@ -45,7 +48,7 @@ impl ControlPlaneError {
     /// Whether the same call may succeed later.
     pub fn retryable(&self) -> bool {
         match self {
-            Self::Unavailable(_) => true,
+            Self::Unavailable(_) | Self::Full(_) => true,
             Self::StaleLease(_)
             | Self::Precondition(_)
             | Self::NotFound(_)

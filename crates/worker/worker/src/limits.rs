@@ -180,3 +180,8 @@ pub const SLICE_QUIET_MS: u64 = 150;
 pub const STATE_LINGER_MS: u64 = 10 * 60 * 1_000;
 /// A pass over a model or gradient gets one thread for so many bytes, up to one for each core.
 pub const BYTES_PER_THREAD_MIN: u64 = 2 << 20;
+/// Failed reads of a chunk from a working cluster, after which its snapshot counts as damaged.
+/// In each, the client tries all replicas for 15 seconds.
+pub const SNAPSHOT_READS_MAX: u32 = 2;
+/// Pause between two of these reads, in which a replica may return or repair the chunk.
+pub const SNAPSHOT_READ_PAUSE_MS: u64 = 1_000;

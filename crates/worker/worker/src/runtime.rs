@@ -479,6 +479,7 @@ fn send_heartbeats(
                     | ControlPlaneError::StaleLease(reason)
                     | ControlPlaneError::Denied(reason) => Some(reason),
                     ControlPlaneError::Unavailable(_)
+                    | ControlPlaneError::Full(_)
                     | ControlPlaneError::NotFound(_)
                     | ControlPlaneError::Invalid(_)
                     | ControlPlaneError::Unimplemented(_)
@@ -551,6 +552,7 @@ fn to_answer(
     match error {
         // If the worker's token was revoked, the next heartbeat ends the worker.
         ControlPlaneError::Unavailable(_)
+        | ControlPlaneError::Full(_)
         | ControlPlaneError::Internal(_)
         | ControlPlaneError::Denied(_) => Answer::Unavailable,
         ControlPlaneError::StaleLease(_) | ControlPlaneError::NotFound(_) => Answer::Stale,

@@ -39,7 +39,7 @@ pub struct TaskFacts {
     pub config_json: String,
     /// Whether this trainer creates model 0.
     pub init_task: bool,
-    /// `None` unless its train job had a model when the attempt began.
+    /// `None` unless its train job had a model from its script when the attempt began.
     pub optimizer: Option<Optimizer>,
     /// The cards that only this attempt may use.
     pub gpu_ids: Vec<String>,

@@ -546,18 +546,20 @@ class ResumeJobRequest(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., request_id: _Optional[str] = ..., changes: _Optional[_Union[JobChanges, _Mapping]] = ...) -> None: ...
 
 class JobChanges(_message.Message):
-    __slots__ = ("rounds", "task_data", "task", "platform", "from_round")
+    __slots__ = ("rounds", "task_data", "task", "platform", "from_round", "unchanged_steps")
     ROUNDS_FIELD_NUMBER: _ClassVar[int]
     TASK_DATA_FIELD_NUMBER: _ClassVar[int]
     TASK_FIELD_NUMBER: _ClassVar[int]
     PLATFORM_FIELD_NUMBER: _ClassVar[int]
     FROM_ROUND_FIELD_NUMBER: _ClassVar[int]
+    UNCHANGED_STEPS_FIELD_NUMBER: _ClassVar[int]
     rounds: int
     task_data: bytes
     task: _types_pb2.TaskSpec
     platform: str
     from_round: int
-    def __init__(self, rounds: _Optional[int] = ..., task_data: _Optional[bytes] = ..., task: _Optional[_Union[_types_pb2.TaskSpec, _Mapping]] = ..., platform: _Optional[str] = ..., from_round: _Optional[int] = ...) -> None: ...
+    unchanged_steps: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, rounds: _Optional[int] = ..., task_data: _Optional[bytes] = ..., task: _Optional[_Union[_types_pb2.TaskSpec, _Mapping]] = ..., platform: _Optional[str] = ..., from_round: _Optional[int] = ..., unchanged_steps: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ResumeJobResponse(_message.Message):
     __slots__ = ("job",)

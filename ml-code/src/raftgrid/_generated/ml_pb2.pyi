@@ -83,7 +83,7 @@ class ModelChunk(_message.Message):
     def __init__(self, chunk_id: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., version: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., blake3: _Optional[bytes] = ..., model_id: _Optional[bytes] = ..., model_blake3: _Optional[bytes] = ..., optimizer: _Optional[_Union[Optimizer, _Mapping]] = ..., base_model_id: _Optional[bytes] = ..., update_digest: _Optional[bytes] = ...) -> None: ...
 
 class GradientChunk(_message.Message):
-    __slots__ = ("job_id", "worker_id", "data", "round", "shard", "task_id", "lease_epoch", "offset", "crc32c", "total_bytes", "digest", "blake3", "model_blake3", "weight", "metrics_json", "shard_state_artifact", "platform_fingerprint", "no_data", "rows", "replayed_rounds", "compute_ms", "offered_digest", "holder", "sync_message", "sketch", "skipped", "repeated_ms", "state_holder", "is_final_state", "batches", "needs_main", "delay", "raw")
+    __slots__ = ("job_id", "worker_id", "data", "round", "shard", "task_id", "lease_epoch", "offset", "crc32c", "total_bytes", "digest", "blake3", "model_blake3", "weight", "metrics_json", "shard_state_artifact", "platform_fingerprint", "no_data", "rows", "replayed_rounds", "compute_ms", "offered_digest", "holder", "sync_message", "sketch", "skipped", "repeated_ms", "state_holder", "is_final_state", "batches", "needs_main", "delay", "state_blake3", "raw")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     WORKER_ID_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
@@ -116,6 +116,7 @@ class GradientChunk(_message.Message):
     BATCHES_FIELD_NUMBER: _ClassVar[int]
     NEEDS_MAIN_FIELD_NUMBER: _ClassVar[int]
     DELAY_FIELD_NUMBER: _ClassVar[int]
+    STATE_BLAKE3_FIELD_NUMBER: _ClassVar[int]
     RAW_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     worker_id: str
@@ -149,8 +150,9 @@ class GradientChunk(_message.Message):
     batches: _types_pb2.BatchSpan
     needs_main: bool
     delay: int
+    state_blake3: bytes
     raw: RawGradient
-    def __init__(self, job_id: _Optional[str] = ..., worker_id: _Optional[str] = ..., data: _Optional[bytes] = ..., round: _Optional[int] = ..., shard: _Optional[int] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., blake3: _Optional[bytes] = ..., model_blake3: _Optional[bytes] = ..., weight: _Optional[float] = ..., metrics_json: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ..., no_data: bool = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., replayed_rounds: _Optional[int] = ..., compute_ms: _Optional[int] = ..., offered_digest: _Optional[bytes] = ..., holder: _Optional[_Union[SlicePort, _Mapping]] = ..., sync_message: _Optional[bytes] = ..., sketch: _Optional[bytes] = ..., skipped: bool = ..., repeated_ms: _Optional[int] = ..., state_holder: _Optional[_Union[SlicePort, _Mapping]] = ..., is_final_state: bool = ..., batches: _Optional[_Union[_types_pb2.BatchSpan, _Mapping]] = ..., needs_main: bool = ..., delay: _Optional[int] = ..., raw: _Optional[_Union[RawGradient, _Mapping]] = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., worker_id: _Optional[str] = ..., data: _Optional[bytes] = ..., round: _Optional[int] = ..., shard: _Optional[int] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., blake3: _Optional[bytes] = ..., model_blake3: _Optional[bytes] = ..., weight: _Optional[float] = ..., metrics_json: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ..., no_data: bool = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., replayed_rounds: _Optional[int] = ..., compute_ms: _Optional[int] = ..., offered_digest: _Optional[bytes] = ..., holder: _Optional[_Union[SlicePort, _Mapping]] = ..., sync_message: _Optional[bytes] = ..., sketch: _Optional[bytes] = ..., skipped: bool = ..., repeated_ms: _Optional[int] = ..., state_holder: _Optional[_Union[SlicePort, _Mapping]] = ..., is_final_state: bool = ..., batches: _Optional[_Union[_types_pb2.BatchSpan, _Mapping]] = ..., needs_main: bool = ..., delay: _Optional[int] = ..., state_blake3: _Optional[bytes] = ..., raw: _Optional[_Union[RawGradient, _Mapping]] = ...) -> None: ...
 
 class RawGradient(_message.Message):
     __slots__ = ("bits", "is_subtracted", "is_replay")
@@ -285,7 +287,7 @@ class InitModelChunk(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., optimizer: _Optional[_Union[Optimizer, _Mapping]] = ..., platform_fingerprint: _Optional[bytes] = ..., combine: _Optional[_Union[Combine, _Mapping]] = ..., pins_shards: bool = ..., offered_digest: _Optional[bytes] = ...) -> None: ...
 
 class ShardStep(_message.Message):
-    __slots__ = ("round", "shard", "num_shards", "seed", "model_id", "model_blake3", "shard_state_artifact", "rows", "previous_digest", "previous_round", "replay", "gradient_digest", "sync_messages", "has_moved", "has_same_program", "held_state", "state_holder", "donor", "early_updates", "is_elastic")
+    __slots__ = ("round", "shard", "num_shards", "seed", "model_id", "model_blake3", "shard_state_artifact", "rows", "previous_digest", "previous_round", "replay", "gradient_digest", "sync_messages", "has_moved", "has_same_program", "held_state", "held_state_blake3", "state_holder", "donor", "early_updates", "is_elastic")
     ROUND_FIELD_NUMBER: _ClassVar[int]
     SHARD_FIELD_NUMBER: _ClassVar[int]
     NUM_SHARDS_FIELD_NUMBER: _ClassVar[int]
@@ -302,6 +304,7 @@ class ShardStep(_message.Message):
     HAS_MOVED_FIELD_NUMBER: _ClassVar[int]
     HAS_SAME_PROGRAM_FIELD_NUMBER: _ClassVar[int]
     HELD_STATE_FIELD_NUMBER: _ClassVar[int]
+    HELD_STATE_BLAKE3_FIELD_NUMBER: _ClassVar[int]
     STATE_HOLDER_FIELD_NUMBER: _ClassVar[int]
     DONOR_FIELD_NUMBER: _ClassVar[int]
     EARLY_UPDATES_FIELD_NUMBER: _ClassVar[int]
@@ -322,11 +325,12 @@ class ShardStep(_message.Message):
     has_moved: bool
     has_same_program: bool
     held_state: StateId
+    held_state_blake3: bytes
     state_holder: SlicePort
     donor: ShardStep
     early_updates: int
     is_elastic: bool
-    def __init__(self, round: _Optional[int] = ..., shard: _Optional[int] = ..., num_shards: _Optional[int] = ..., seed: _Optional[int] = ..., model_id: _Optional[bytes] = ..., model_blake3: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., previous_digest: _Optional[bytes] = ..., previous_round: _Optional[int] = ..., replay: _Optional[_Iterable[_Union[ShardStep, _Mapping]]] = ..., gradient_digest: _Optional[bytes] = ..., sync_messages: _Optional[_Iterable[bytes]] = ..., has_moved: bool = ..., has_same_program: bool = ..., held_state: _Optional[_Union[StateId, _Mapping]] = ..., state_holder: _Optional[_Union[SlicePort, _Mapping]] = ..., donor: _Optional[_Union[ShardStep, _Mapping]] = ..., early_updates: _Optional[int] = ..., is_elastic: bool = ...) -> None: ...
+    def __init__(self, round: _Optional[int] = ..., shard: _Optional[int] = ..., num_shards: _Optional[int] = ..., seed: _Optional[int] = ..., model_id: _Optional[bytes] = ..., model_blake3: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., previous_digest: _Optional[bytes] = ..., previous_round: _Optional[int] = ..., replay: _Optional[_Iterable[_Union[ShardStep, _Mapping]]] = ..., gradient_digest: _Optional[bytes] = ..., sync_messages: _Optional[_Iterable[bytes]] = ..., has_moved: bool = ..., has_same_program: bool = ..., held_state: _Optional[_Union[StateId, _Mapping]] = ..., held_state_blake3: _Optional[bytes] = ..., state_holder: _Optional[_Union[SlicePort, _Mapping]] = ..., donor: _Optional[_Union[ShardStep, _Mapping]] = ..., early_updates: _Optional[int] = ..., is_elastic: bool = ...) -> None: ...
 
 class StateId(_message.Message):
     __slots__ = ("shard", "next_round", "digest", "epoch")
@@ -349,14 +353,16 @@ class GetStateRequest(_message.Message):
     def __init__(self, id: _Optional[_Union[StateId, _Mapping]] = ..., offset: _Optional[int] = ...) -> None: ...
 
 class StateChunk(_message.Message):
-    __slots__ = ("total_bytes", "data", "is_expected")
+    __slots__ = ("total_bytes", "data", "is_expected", "blake3")
     TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
     IS_EXPECTED_FIELD_NUMBER: _ClassVar[int]
+    BLAKE3_FIELD_NUMBER: _ClassVar[int]
     total_bytes: int
     data: bytes
     is_expected: bool
-    def __init__(self, total_bytes: _Optional[int] = ..., data: _Optional[bytes] = ..., is_expected: bool = ...) -> None: ...
+    blake3: bytes
+    def __init__(self, total_bytes: _Optional[int] = ..., data: _Optional[bytes] = ..., is_expected: bool = ..., blake3: _Optional[bytes] = ...) -> None: ...
 
 class NextShardsRequest(_message.Message):
     __slots__ = ("job_id", "task_id", "lease_epoch", "wait_ms", "stop", "problem", "awaits_pace", "round", "distrusts_state")

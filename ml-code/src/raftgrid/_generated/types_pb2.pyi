@@ -208,7 +208,7 @@ class Dependency(_message.Message):
     def __init__(self, task_id: _Optional[str] = ..., condition: _Optional[_Union[Condition, str]] = ...) -> None: ...
 
 class TaskSpec(_message.Message):
-    __slots__ = ("resources", "max_retries", "retries_given", "start_timeout_ms", "run_timeout_ms", "deadline_unix_ms", "queue_ttl_ms", "constraints", "priority", "env", "bundle_artifact", "on_disconnect", "preferred_nodes", "queue", "preferences", "spread_over", "preemptible", "labels", "depends_on", "limits", "requirements", "requirements_file", "legacy_agents", "outputs", "optional_outputs", "image", "secrets", "auxiliary", "checkpoints")
+    __slots__ = ("resources", "max_retries", "retries_given", "start_timeout_ms", "run_timeout_ms", "deadline_unix_ms", "queue_ttl_ms", "constraints", "priority", "env", "bundle_artifact", "on_disconnect", "preferred_nodes", "queue", "preferences", "spread_over", "preemptible", "labels", "depends_on", "limits", "requirements", "requirements_file", "legacy_agents", "outputs", "optional_outputs", "image", "secrets", "auxiliary", "checkpoints", "gpus_if_any")
     RESOURCES_FIELD_NUMBER: _ClassVar[int]
     MAX_RETRIES_FIELD_NUMBER: _ClassVar[int]
     RETRIES_GIVEN_FIELD_NUMBER: _ClassVar[int]
@@ -238,6 +238,7 @@ class TaskSpec(_message.Message):
     SECRETS_FIELD_NUMBER: _ClassVar[int]
     AUXILIARY_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINTS_FIELD_NUMBER: _ClassVar[int]
+    GPUS_IF_ANY_FIELD_NUMBER: _ClassVar[int]
     resources: Resources
     max_retries: int
     retries_given: bool
@@ -267,7 +268,8 @@ class TaskSpec(_message.Message):
     secrets: _containers.RepeatedScalarFieldContainer[str]
     auxiliary: bool
     checkpoints: CheckpointSpec
-    def __init__(self, resources: _Optional[_Union[Resources, _Mapping]] = ..., max_retries: _Optional[int] = ..., retries_given: bool = ..., start_timeout_ms: _Optional[int] = ..., run_timeout_ms: _Optional[int] = ..., deadline_unix_ms: _Optional[int] = ..., queue_ttl_ms: _Optional[int] = ..., constraints: _Optional[_Iterable[_Union[Constraint, _Mapping]]] = ..., priority: _Optional[int] = ..., env: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., bundle_artifact: _Optional[str] = ..., on_disconnect: _Optional[str] = ..., preferred_nodes: _Optional[_Iterable[str]] = ..., queue: _Optional[str] = ..., preferences: _Optional[_Iterable[_Union[Preference, _Mapping]]] = ..., spread_over: _Optional[str] = ..., preemptible: bool = ..., labels: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., depends_on: _Optional[_Iterable[_Union[Dependency, _Mapping]]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., requirements: _Optional[str] = ..., requirements_file: _Optional[str] = ..., legacy_agents: bool = ..., outputs: _Optional[_Iterable[str]] = ..., optional_outputs: _Optional[_Iterable[str]] = ..., image: _Optional[str] = ..., secrets: _Optional[_Iterable[str]] = ..., auxiliary: bool = ..., checkpoints: _Optional[_Union[CheckpointSpec, _Mapping]] = ...) -> None: ...
+    gpus_if_any: int
+    def __init__(self, resources: _Optional[_Union[Resources, _Mapping]] = ..., max_retries: _Optional[int] = ..., retries_given: bool = ..., start_timeout_ms: _Optional[int] = ..., run_timeout_ms: _Optional[int] = ..., deadline_unix_ms: _Optional[int] = ..., queue_ttl_ms: _Optional[int] = ..., constraints: _Optional[_Iterable[_Union[Constraint, _Mapping]]] = ..., priority: _Optional[int] = ..., env: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., bundle_artifact: _Optional[str] = ..., on_disconnect: _Optional[str] = ..., preferred_nodes: _Optional[_Iterable[str]] = ..., queue: _Optional[str] = ..., preferences: _Optional[_Iterable[_Union[Preference, _Mapping]]] = ..., spread_over: _Optional[str] = ..., preemptible: bool = ..., labels: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., depends_on: _Optional[_Iterable[_Union[Dependency, _Mapping]]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., requirements: _Optional[str] = ..., requirements_file: _Optional[str] = ..., legacy_agents: bool = ..., outputs: _Optional[_Iterable[str]] = ..., optional_outputs: _Optional[_Iterable[str]] = ..., image: _Optional[str] = ..., secrets: _Optional[_Iterable[str]] = ..., auxiliary: bool = ..., checkpoints: _Optional[_Union[CheckpointSpec, _Mapping]] = ..., gpus_if_any: _Optional[int] = ...) -> None: ...
 
 class CheckpointSpec(_message.Message):
     __slots__ = ("path", "resume_args", "marker", "pattern", "quiet_ms", "resizable")
@@ -306,30 +308,36 @@ class CheckpointStatus(_message.Message):
     def __init__(self, owner: _Optional[str] = ..., created_ms: _Optional[int] = ..., version: _Optional[int] = ..., stored_ms: _Optional[int] = ..., newest: _Optional[str] = ..., failures: _Optional[int] = ..., warning: _Optional[str] = ..., notes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class CheckpointUpdate(_message.Message):
-    __slots__ = ("begin", "commit", "warning", "note", "refusal")
+    __slots__ = ("begin", "commit", "warning", "note", "refusal", "discard", "damaged_version")
     BEGIN_FIELD_NUMBER: _ClassVar[int]
     COMMIT_FIELD_NUMBER: _ClassVar[int]
     WARNING_FIELD_NUMBER: _ClassVar[int]
     NOTE_FIELD_NUMBER: _ClassVar[int]
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
+    DISCARD_FIELD_NUMBER: _ClassVar[int]
+    DAMAGED_VERSION_FIELD_NUMBER: _ClassVar[int]
     begin: bool
     commit: SnapshotCommit
     warning: str
     note: str
     refusal: str
-    def __init__(self, begin: bool = ..., commit: _Optional[_Union[SnapshotCommit, _Mapping]] = ..., warning: _Optional[str] = ..., note: _Optional[str] = ..., refusal: _Optional[str] = ...) -> None: ...
+    discard: bool
+    damaged_version: int
+    def __init__(self, begin: bool = ..., commit: _Optional[_Union[SnapshotCommit, _Mapping]] = ..., warning: _Optional[str] = ..., note: _Optional[str] = ..., refusal: _Optional[str] = ..., discard: bool = ..., damaged_version: _Optional[int] = ...) -> None: ...
 
 class SnapshotCommit(_message.Message):
-    __slots__ = ("manifest_artifact", "chunk_artifacts", "newest", "has_new_checkpoint")
+    __slots__ = ("manifest_artifact", "chunk_artifacts", "newest", "has_new_checkpoint", "is_final")
     MANIFEST_ARTIFACT_FIELD_NUMBER: _ClassVar[int]
     CHUNK_ARTIFACTS_FIELD_NUMBER: _ClassVar[int]
     NEWEST_FIELD_NUMBER: _ClassVar[int]
     HAS_NEW_CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
+    IS_FINAL_FIELD_NUMBER: _ClassVar[int]
     manifest_artifact: int
     chunk_artifacts: _containers.RepeatedScalarFieldContainer[int]
     newest: str
     has_new_checkpoint: bool
-    def __init__(self, manifest_artifact: _Optional[int] = ..., chunk_artifacts: _Optional[_Iterable[int]] = ..., newest: _Optional[str] = ..., has_new_checkpoint: bool = ...) -> None: ...
+    is_final: bool
+    def __init__(self, manifest_artifact: _Optional[int] = ..., chunk_artifacts: _Optional[_Iterable[int]] = ..., newest: _Optional[str] = ..., has_new_checkpoint: bool = ..., is_final: bool = ...) -> None: ...
 
 class Limits(_message.Message):
     __slots__ = ("memory_bytes", "processes", "cpu_milli")
@@ -444,7 +452,7 @@ class Gpu(_message.Message):
     def __init__(self, model: _Optional[str] = ..., memory_bytes: _Optional[int] = ..., id: _Optional[str] = ..., is_taken: bool = ...) -> None: ...
 
 class Node(_message.Message):
-    __slots__ = ("node_id", "address", "cloud_provider", "region", "status", "last_heartbeat", "cpu_usage", "memory_usage", "active_tasks", "labels", "capacity", "allocated", "eligibility", "incarnation", "version", "gpus", "unable", "arch", "os", "maintenance_until_ms", "problem", "task_types", "legacy", "groups", "accepted_groups", "container_engine", "stop_grace_ms", "suspicious_failures", "measurements")
+    __slots__ = ("node_id", "address", "cloud_provider", "region", "status", "last_heartbeat", "cpu_usage", "memory_usage", "active_tasks", "labels", "capacity", "allocated", "eligibility", "incarnation", "version", "gpus", "unable", "arch", "os", "maintenance_until_ms", "problem", "task_types", "legacy", "groups", "accepted_groups", "container_engine", "stop_grace_ms", "suspicious_failures", "measurements", "has_broken_gpus")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     CLOUD_PROVIDER_FIELD_NUMBER: _ClassVar[int]
@@ -474,6 +482,7 @@ class Node(_message.Message):
     STOP_GRACE_MS_FIELD_NUMBER: _ClassVar[int]
     SUSPICIOUS_FAILURES_FIELD_NUMBER: _ClassVar[int]
     MEASUREMENTS_FIELD_NUMBER: _ClassVar[int]
+    HAS_BROKEN_GPUS_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     address: str
     cloud_provider: str
@@ -503,7 +512,8 @@ class Node(_message.Message):
     stop_grace_ms: int
     suspicious_failures: int
     measurements: _containers.RepeatedCompositeFieldContainer[Measurement]
-    def __init__(self, node_id: _Optional[str] = ..., address: _Optional[str] = ..., cloud_provider: _Optional[str] = ..., region: _Optional[str] = ..., status: _Optional[_Union[NodeStatus, str]] = ..., last_heartbeat: _Optional[int] = ..., cpu_usage: _Optional[float] = ..., memory_usage: _Optional[float] = ..., active_tasks: _Optional[int] = ..., labels: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., capacity: _Optional[_Union[Resources, _Mapping]] = ..., allocated: _Optional[_Union[Resources, _Mapping]] = ..., eligibility: _Optional[_Union[Eligibility, str]] = ..., incarnation: _Optional[int] = ..., version: _Optional[str] = ..., gpus: _Optional[_Iterable[_Union[Gpu, _Mapping]]] = ..., unable: _Optional[_Iterable[str]] = ..., arch: _Optional[str] = ..., os: _Optional[str] = ..., maintenance_until_ms: _Optional[int] = ..., problem: _Optional[str] = ..., task_types: _Optional[_Iterable[str]] = ..., legacy: bool = ..., groups: _Optional[_Iterable[str]] = ..., accepted_groups: _Optional[_Iterable[str]] = ..., container_engine: _Optional[str] = ..., stop_grace_ms: _Optional[int] = ..., suspicious_failures: _Optional[int] = ..., measurements: _Optional[_Iterable[_Union[Measurement, _Mapping]]] = ...) -> None: ...
+    has_broken_gpus: bool
+    def __init__(self, node_id: _Optional[str] = ..., address: _Optional[str] = ..., cloud_provider: _Optional[str] = ..., region: _Optional[str] = ..., status: _Optional[_Union[NodeStatus, str]] = ..., last_heartbeat: _Optional[int] = ..., cpu_usage: _Optional[float] = ..., memory_usage: _Optional[float] = ..., active_tasks: _Optional[int] = ..., labels: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., capacity: _Optional[_Union[Resources, _Mapping]] = ..., allocated: _Optional[_Union[Resources, _Mapping]] = ..., eligibility: _Optional[_Union[Eligibility, str]] = ..., incarnation: _Optional[int] = ..., version: _Optional[str] = ..., gpus: _Optional[_Iterable[_Union[Gpu, _Mapping]]] = ..., unable: _Optional[_Iterable[str]] = ..., arch: _Optional[str] = ..., os: _Optional[str] = ..., maintenance_until_ms: _Optional[int] = ..., problem: _Optional[str] = ..., task_types: _Optional[_Iterable[str]] = ..., legacy: bool = ..., groups: _Optional[_Iterable[str]] = ..., accepted_groups: _Optional[_Iterable[str]] = ..., container_engine: _Optional[str] = ..., stop_grace_ms: _Optional[int] = ..., suspicious_failures: _Optional[int] = ..., measurements: _Optional[_Iterable[_Union[Measurement, _Mapping]]] = ..., has_broken_gpus: bool = ...) -> None: ...
 
 class Lease(_message.Message):
     __slots__ = ("task_id", "epoch")

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from raftgrid._generated import ml_pb2 as raftgrid_dot___generated_dot_ml__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!raftgrid/_generated/workerd.proto\x12\x0braftgrid.v1\x1a\x1craftgrid/_generated/ml.proto\"\x0e\n\x0cHelloRequest\"\xe8\x01\n\rHelloResponse\x12\x0e\n\x06job_id\x18\x01 \x01(\t\x12\x0f\n\x07task_id\x18\x02 \x01(\t\x12\x0f\n\x07\x61ttempt\x18\x03 \x01(\r\x12\x12\n\nnum_shards\x18\x04 \x01(\r\x12\x0e\n\x06rounds\x18\x05 \x01(\x04\x12\x0c\n\x04seed\x18\x06 \x01(\x04\x12\x13\n\x0b\x63onfig_json\x18\x07 \x01(\t\x12\x11\n\tinit_task\x18\x08 \x01(\x08\x12\x0f\n\x07node_id\x18\t \x01(\t\x12)\n\toptimizer\x18\x0b \x01(\x0b\x32\x16.raftgrid.v1.Optimizer\x12\x0f\n\x07outputs\x18\x0c \x03(\t\"\'\n\x10SetResultRequest\x12\x13\n\x0bresult_json\x18\x01 \x01(\t\"\x13\n\x11SetResultResponse\"\x13\n\x11ShouldStopRequest\"2\n\x12ShouldStopResponse\x12\x0c\n\x04stop\x18\x01 \x01(\x08\x12\x0e\n\x06reason\x18\x02 \x01(\t\"\x93\x01\n\tStatePart\x12 \n\x02id\x18\x01 \x01(\x0b\x32\x14.raftgrid.v1.StateId\x12\x13\n\x0btotal_bytes\x18\x02 \x01(\x04\x12\x0c\n\x04\x64\x61ta\x18\x03 \x01(\x0c\x12\x10\n\x08location\x18\x04 \x01(\t\x12\r\n\x05start\x18\x05 \x01(\x04\x12\x0e\n\x06length\x18\x06 \x01(\x04\x12\x10\n\x08is_final\x18\x07 \x01(\x08\"\x13\n\x11KeepStateResponse\"4\n\x11\x41waitStateRequest\x12\r\n\x05shard\x18\x01 \x01(\r\x12\x10\n\x08is_final\x18\x02 \x01(\x08\"&\n\x12\x41waitStateResponse\x12\x10\n\x08\x61rtifact\x18\x01 \x01(\t2\xc4\x03\n\x0eWorkerdService\x12>\n\x05Hello\x12\x19.raftgrid.v1.HelloRequest\x1a\x1a.raftgrid.v1.HelloResponse\x12J\n\tSetResult\x12\x1d.raftgrid.v1.SetResultRequest\x1a\x1e.raftgrid.v1.SetResultResponse\x12M\n\nShouldStop\x12\x1e.raftgrid.v1.ShouldStopRequest\x1a\x1f.raftgrid.v1.ShouldStopResponse\x12\x45\n\tKeepState\x12\x16.raftgrid.v1.StatePart\x1a\x1e.raftgrid.v1.KeepStateResponse(\x01\x12M\n\nAwaitState\x12\x1e.raftgrid.v1.AwaitStateRequest\x1a\x1f.raftgrid.v1.AwaitStateResponse\x12\x41\n\x08GetState\x12\x1c.raftgrid.v1.GetStateRequest\x1a\x17.raftgrid.v1.StateChunkb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!raftgrid/_generated/workerd.proto\x12\x0braftgrid.v1\x1a\x1craftgrid/_generated/ml.proto\"\x0e\n\x0cHelloRequest\"\xe8\x01\n\rHelloResponse\x12\x0e\n\x06job_id\x18\x01 \x01(\t\x12\x0f\n\x07task_id\x18\x02 \x01(\t\x12\x0f\n\x07\x61ttempt\x18\x03 \x01(\r\x12\x12\n\nnum_shards\x18\x04 \x01(\r\x12\x0e\n\x06rounds\x18\x05 \x01(\x04\x12\x0c\n\x04seed\x18\x06 \x01(\x04\x12\x13\n\x0b\x63onfig_json\x18\x07 \x01(\t\x12\x11\n\tinit_task\x18\x08 \x01(\x08\x12\x0f\n\x07node_id\x18\t \x01(\t\x12)\n\toptimizer\x18\x0b \x01(\x0b\x32\x16.raftgrid.v1.Optimizer\x12\x0f\n\x07outputs\x18\x0c \x03(\t\"\'\n\x10SetResultRequest\x12\x13\n\x0bresult_json\x18\x01 \x01(\t\"\x13\n\x11SetResultResponse\"\x13\n\x11ShouldStopRequest\"2\n\x12ShouldStopResponse\x12\x0c\n\x04stop\x18\x01 \x01(\x08\x12\x0e\n\x06reason\x18\x02 \x01(\t\"\xa3\x01\n\tStatePart\x12 \n\x02id\x18\x01 \x01(\x0b\x32\x14.raftgrid.v1.StateId\x12\x13\n\x0btotal_bytes\x18\x02 \x01(\x04\x12\x0c\n\x04\x64\x61ta\x18\x03 \x01(\x0c\x12\x10\n\x08location\x18\x04 \x01(\t\x12\r\n\x05start\x18\x05 \x01(\x04\x12\x0e\n\x06length\x18\x06 \x01(\x04\x12\x10\n\x08is_final\x18\x07 \x01(\x08\x12\x0e\n\x06\x62lake3\x18\x08 \x01(\x0c\"\x13\n\x11KeepStateResponse\"4\n\x11\x41waitStateRequest\x12\r\n\x05shard\x18\x01 \x01(\r\x12\x10\n\x08is_final\x18\x02 \x01(\x08\"&\n\x12\x41waitStateResponse\x12\x10\n\x08\x61rtifact\x18\x01 \x01(\t2\xc4\x03\n\x0eWorkerdService\x12>\n\x05Hello\x12\x19.raftgrid.v1.HelloRequest\x1a\x1a.raftgrid.v1.HelloResponse\x12J\n\tSetResult\x12\x1d.raftgrid.v1.SetResultRequest\x1a\x1e.raftgrid.v1.SetResultResponse\x12M\n\nShouldStop\x12\x1e.raftgrid.v1.ShouldStopRequest\x1a\x1f.raftgrid.v1.ShouldStopResponse\x12\x45\n\tKeepState\x12\x16.raftgrid.v1.StatePart\x1a\x1e.raftgrid.v1.KeepStateResponse(\x01\x12M\n\nAwaitState\x12\x1e.raftgrid.v1.AwaitStateRequest\x1a\x1f.raftgrid.v1.AwaitStateResponse\x12\x41\n\x08GetState\x12\x1c.raftgrid.v1.GetStateRequest\x1a\x17.raftgrid.v1.StateChunkb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -45,13 +45,13 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_SHOULDSTOPRESPONSE']._serialized_start=414
   _globals['_SHOULDSTOPRESPONSE']._serialized_end=464
   _globals['_STATEPART']._serialized_start=467
-  _globals['_STATEPART']._serialized_end=614
-  _globals['_KEEPSTATERESPONSE']._serialized_start=616
-  _globals['_KEEPSTATERESPONSE']._serialized_end=635
-  _globals['_AWAITSTATEREQUEST']._serialized_start=637
-  _globals['_AWAITSTATEREQUEST']._serialized_end=689
-  _globals['_AWAITSTATERESPONSE']._serialized_start=691
-  _globals['_AWAITSTATERESPONSE']._serialized_end=729
-  _globals['_WORKERDSERVICE']._serialized_start=732
-  _globals['_WORKERDSERVICE']._serialized_end=1184
+  _globals['_STATEPART']._serialized_end=630
+  _globals['_KEEPSTATERESPONSE']._serialized_start=632
+  _globals['_KEEPSTATERESPONSE']._serialized_end=651
+  _globals['_AWAITSTATEREQUEST']._serialized_start=653
+  _globals['_AWAITSTATEREQUEST']._serialized_end=705
+  _globals['_AWAITSTATERESPONSE']._serialized_start=707
+  _globals['_AWAITSTATERESPONSE']._serialized_end=745
+  _globals['_WORKERDSERVICE']._serialized_start=748
+  _globals['_WORKERDSERVICE']._serialized_end=1200
 # @@protoc_insertion_point(module_scope)

@@ -60,7 +60,7 @@ class ShouldStopResponse(_message.Message):
     def __init__(self, stop: bool = ..., reason: _Optional[str] = ...) -> None: ...
 
 class StatePart(_message.Message):
-    __slots__ = ("id", "total_bytes", "data", "location", "start", "length", "is_final")
+    __slots__ = ("id", "total_bytes", "data", "location", "start", "length", "is_final", "blake3")
     ID_FIELD_NUMBER: _ClassVar[int]
     TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
@@ -68,6 +68,7 @@ class StatePart(_message.Message):
     START_FIELD_NUMBER: _ClassVar[int]
     LENGTH_FIELD_NUMBER: _ClassVar[int]
     IS_FINAL_FIELD_NUMBER: _ClassVar[int]
+    BLAKE3_FIELD_NUMBER: _ClassVar[int]
     id: _ml_pb2.StateId
     total_bytes: int
     data: bytes
@@ -75,7 +76,8 @@ class StatePart(_message.Message):
     start: int
     length: int
     is_final: bool
-    def __init__(self, id: _Optional[_Union[_ml_pb2.StateId, _Mapping]] = ..., total_bytes: _Optional[int] = ..., data: _Optional[bytes] = ..., location: _Optional[str] = ..., start: _Optional[int] = ..., length: _Optional[int] = ..., is_final: bool = ...) -> None: ...
+    blake3: bytes
+    def __init__(self, id: _Optional[_Union[_ml_pb2.StateId, _Mapping]] = ..., total_bytes: _Optional[int] = ..., data: _Optional[bytes] = ..., location: _Optional[str] = ..., start: _Optional[int] = ..., length: _Optional[int] = ..., is_final: bool = ..., blake3: _Optional[bytes] = ...) -> None: ...
 
 class KeepStateResponse(_message.Message):
     __slots__ = ()

@@ -183,10 +183,14 @@ pub fn train_correctly(stubs: &[Stub], nodes: &Nodes, trainer: &Trainer, name: &
         }
         (given.len() == SHARDS as usize).then_some(())
     });
-    let job = wait_for("the end of the job", || {
-        Some(job(&nodes.client, name)).filter(|job| job.phase == JobPhase::JOB_COMPLETED)
-    });
-    job.model_digest
+    final_model(&nodes.client, name)
+}
+
+/// Returns the digest of a job's last model. The job doesn't complete, because the scripts of these
+/// tests never end.
+pub fn final_model(client: &Client, name: &str) -> Vec<u8> {
+    let is_final = |job: &Job| job.phase == JobPhase::JOB_STORING && !job.model_digest.is_empty();
+    wait_for("the last model", || Some(job(client, name)).filter(is_final)).model_digest
 }
 
 pub fn submit(client: &Client, name: &str, model: &str, workers: u32) {

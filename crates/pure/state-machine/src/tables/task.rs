@@ -8,6 +8,7 @@ use raftgrid_proto::v1::{RetentionClass, TaskRow, TaskStatus};
 
 use super::results;
 use crate::error::Fault;
+use crate::gpus;
 use crate::keys;
 use crate::machine::Machine;
 use crate::read;
@@ -55,6 +56,10 @@ impl TaskTable {
     /// the rows of the task's node, queue and job: the caller must read them again.
     pub(crate) fn put(machine: &mut Machine<'_>, mut row: TaskRow) -> Result<TaskRow, Fault> {
         row.mut_task().revision = machine.position.get();
+        if machine.meta.has_had_gpus && gpus::waits_without(row.get_task()) {
+            let spec = row.mut_task().mut_spec();
+            spec.mut_resources().gpus = spec.gpus_if_any;
+        }
         let old = read::task(&machine.rows, row.sequence)?;
         assert_valid_change(old.as_ref(), &row);
         if row.job_sequence == 0 && is_over(row.get_task()) {
@@ -68,8 +73,8 @@ impl TaskTable {
         let before = old.as_ref().and_then(lease_holder);
         let after = lease_holder(&row);
         if before != after {
-            if let Some(node_id) = before {
-                NodeTable::release(machine, node_id, row.get_task())?;
+            if let Some((node_id, old)) = before.zip(old.as_ref()) {
+                NodeTable::release(machine, node_id, old.get_task())?;
             }
             if let Some(node_id) = after {
                 NodeTable::take(machine, node_id, row.get_task())?;

@@ -3,7 +3,7 @@
 use protobuf::Message;
 use raftgrid_proto::checkpoints::{CHUNK_KIND, chunk_name};
 use raftgrid_proto::v1::{CheckpointUpdate_oneof_kind as Update, Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::views;
+use raftgrid_state_machine::{CLUSTER_VERSION, views};
 
 use crate::common::*;
 
@@ -16,6 +16,10 @@ fn update(task_id: &str, epoch: u64, update: Update) -> Kind {
         update: Some(CheckpointUpdate { kind: Some(update), ..Default::default() }).into(),
         ..Default::default()
     })
+}
+
+fn set_version(version: u64) -> Kind {
+    Kind::set_cluster_version(SetClusterVersion { version, ..SetClusterVersion::default() })
 }
 
 /// Returns the version of the snapshot that the attempt gets, or 0.
@@ -55,6 +59,7 @@ impl Gang {
         task.retries_given = true;
         task.max_retries = 100;
         let mut gang = Self { world: World::with_nodes(), epoch: 0 };
+        gang.world.ok(set_version(CLUSTER_VERSION));
         gang.world.ok(submit_job(spec));
         assert_eq!(gang.place(), 0);
         gang
@@ -121,6 +126,40 @@ fn three_snapshots_stay_with_their_chunks_and_a_lost_upload_goes() {
     assert_eq!([1, 2].map(|it| gang.has(&format!("job/checkpoints@{it}"))), [false, true]);
     let remove = RemoveArtifact { artifact: chunk_name(JOB, "d"), ..Default::default() };
     gang.world.must(Kind::remove_artifact(remove), Outcome::PRECONDITION);
+}
+
+#[test]
+fn a_worker_can_discard_the_chunks_of_a_save_that_it_has_given_up() {
+    let mut gang = Gang::start();
+    gang.save(&["a"]);
+    chunk(&mut gang.world, "void");
+    gang.world.ok(update(&member(JOB, 0), gang.epoch, Update::discard(true)));
+    assert_eq!(["a", "void"].map(|text| gang.has(&chunk_name(JOB, text))), [true, false]);
+}
+
+#[test]
+fn a_damaged_snapshot_is_skipped_until_none_is_left() {
+    let mut gang = Gang::start();
+    gang.save(&["a"]);
+    gang.save(&["b"]);
+    gang.world.ok(update(&member(JOB, 1), gang.epoch, Update::damaged_version(2)));
+    gang.lose_a_machine();
+    assert_eq!(gang.place(), 1);
+    let last = update(&member(JOB, 1), gang.epoch, Update::damaged_version(1));
+    gang.world.must(last, Outcome::PRECONDITION);
+}
+
+#[test]
+fn a_loss_completes_a_job_only_if_its_final_snapshot_is_stored() {
+    for (is_final, phase) in [(true, JobPhase::JOB_COMPLETED), (false, JobPhase::JOB_PAUSED)] {
+        let mut gang = Gang::start();
+        let Update::commit(commit) = snapshot(&mut gang.world, &["a"]) else { unreachable!() };
+        let commit = Update::commit(SnapshotCommit { is_final, ..commit });
+        gang.world.ok(update(&member(JOB, 0), gang.epoch, commit));
+        gang.report(0, TaskStatus::COMPLETED);
+        gang.world.ok(expire(&member(JOB, 1), gang.epoch));
+        assert_eq!(gang.phase(), phase);
+    }
 }
 
 #[test]

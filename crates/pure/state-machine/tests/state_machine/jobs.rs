@@ -344,8 +344,62 @@ fn when_the_job_is_done_trainers_finish_by_themselves() {
     );
 }
 
+/// Returns a job of the newest cluster version after its last round, and its trainers' epochs.
+fn after_last_round() -> (World, Vec<u64>) {
+    let mut world = World::with_nodes();
+    world.raise_version();
+    let epochs = world.training("digits", |_| ());
+    let ready =
+        TrainerReady { task_id: trainer("digits", 0), epoch: epochs[0], ..Default::default() };
+    world.ok(Command_oneof_kind::trainer_ready(ready));
+    for round in 0..3 {
+        world.whole_round("digits", round, epochs[0]);
+    }
+    assert_eq!(world.job("digits").phase, JobPhase::JOB_STORING);
+    (world, epochs)
+}
+
 #[test]
-fn a_failure_after_the_last_round_is_recorded_and_the_job_stays_done() {
+fn a_script_that_keeps_failing_after_the_last_round_fails_its_job_until_a_resume() {
+    let (mut world, epochs) = after_last_round();
+    let model = world.job("digits").model_artifact;
+    let raises = |epoch| {
+        report("digits/trainer-0", epoch, TaskStatus::FAILED, |r| {
+            r.exit_code = 1;
+            r.reason = "ValueError: x".into();
+        })
+    };
+    world.ok(raises(epochs[0]));
+    world.ok(report("digits/trainer-1", epochs[1], TaskStatus::COMPLETED, |_| ()));
+    while !world.job("digits").phase.is_over() {
+        let epoch = world.assign("digits/trainer-0", NODES[0]);
+        world.ok(raises(epoch));
+    }
+    let job = world.job("digits");
+    assert_eq!((job.phase, job.model_artifact), (JobPhase::JOB_FAILED, model));
+    assert!(job.reason.starts_with("digits/trainer-0 failed after the last round: "));
+    world.check();
+    let resume = ResumeJob { job_id: "digits".into(), ..ResumeJob::default() };
+    world.ok(Command_oneof_kind::resume_job(resume));
+    world.end("digits/trainer-0", TaskStatus::COMPLETED);
+    assert_eq!(world.job("digits").phase, JobPhase::JOB_COMPLETED);
+    world.check();
+}
+
+#[test]
+fn a_lost_machine_after_the_last_round_matters_only_until_a_script_has_ended() {
+    let (mut world, epochs) = after_last_round();
+    world.ok(expire("digits/trainer-0", epochs[0]));
+    let epoch = world.assign("digits/trainer-0", NODES[0]);
+    world.ok(report("digits/trainer-1", epochs[1], TaskStatus::COMPLETED, |_| ()));
+    assert_eq!(world.job("digits").phase, JobPhase::JOB_STORING);
+    world.ok(expire("digits/trainer-0", epoch));
+    assert_eq!(world.job("digits").phase, JobPhase::JOB_COMPLETED);
+    world.check();
+}
+
+#[test]
+fn before_version_3_a_failure_after_the_last_round_is_only_recorded() {
     let mut world = World::with_nodes();
     let epochs = world.training("digits", |_| ());
     for round in 0..3 {

@@ -19,6 +19,7 @@ mod derived_artifacts;
 mod disputes;
 mod failures;
 mod feed;
+mod first_gpus;
 mod gpus;
 mod group_quotas;
 mod groups;

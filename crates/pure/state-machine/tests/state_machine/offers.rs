@@ -177,3 +177,23 @@ fn the_state_of_a_committed_round_survives_the_withdrawal_of_the_next_gradient()
     let ledger = views::contributions(&world.rows, JOB, 0).expect("memory");
     assert_eq!(ledger[0].newest_state().age, 0);
 }
+
+#[test]
+fn a_sum_that_is_under_way_does_not_commit_the_steps_of_a_replaced_program() {
+    let (mut world, epochs) = training(|_| ());
+    world.raise_version();
+    for shard in 0..2 {
+        world.must(offer(shard, shard, &epochs), Outcome::OFFERED);
+    }
+    let sum = world.next_model(JOB, 0);
+    world.ok(Kind::cancel_job(CancelJob { job_id: JOB.into(), ..CancelJob::default() }));
+    for (number, epoch) in (0..).zip(&epochs) {
+        world.ok(expire(&trainer(JOB, number), *epoch));
+    }
+    let mut resume = ResumeJob { job_id: JOB.into(), ..ResumeJob::default() };
+    resume.mut_changes().task_data = br#"{"script":"train.py","args":["new"]}"#.to_vec();
+    world.ok(Kind::resume_job(resume));
+    world.must(Kind::commit_model(sum), Outcome::PRECONDITION);
+    assert_eq!(world.job(JOB).rounds_committed, 0);
+    world.check();
+}

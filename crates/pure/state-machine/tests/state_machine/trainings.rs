@@ -180,3 +180,71 @@ fn a_training_fails_after_its_time_limit() {
     world.ok(expire(&task_id, epochs[0]));
     assert_eq!(world.job("job").phase, JobPhase::JOB_FAILED);
 }
+
+/// Returns a completed pipeline of the newest cluster version, whose training has had one round.
+fn completed_pipeline() -> World {
+    let mut world = pipeline(|train| train.rounds = 1);
+    world.raise_version();
+    let epoch = first_round(&mut world, FIT);
+    end_trainer(&mut world, FIT, epoch);
+    world.end("pipe/check", TaskStatus::COMPLETED);
+    assert_eq!(world.job("pipe").phase, JobPhase::JOB_COMPLETED);
+    world
+}
+
+fn resume(job_id: &str, changes: JobChanges) -> Kind {
+    let changes = Some(changes).into();
+    Kind::resume_job(ResumeJob { job_id: job_id.into(), changes, ..ResumeJob::default() })
+}
+
+fn open_steps(world: &World) -> Vec<&'static str> {
+    let is_open = |name: &&str| world.task(&format!("pipe/{name}")).status == TaskStatus::PENDING;
+    ["prepare", "fit", "check"].into_iter().filter(is_open).collect()
+}
+
+fn new_code(world: &mut World, unchanged: &[&str]) -> JobChanges {
+    let content = format!("code {}", world.index);
+    let mut changes = JobChanges::default();
+    let bundle = world.begin("", "bundle", &content);
+    world.ok(commit_artifact(bundle, &content));
+    changes.mut_task().bundle_artifact = bundle.to_string();
+    changes.unchanged_steps = unchanged.iter().map(|name| (*name).to_owned()).collect();
+    changes
+}
+
+#[test]
+fn a_resume_runs_the_steps_behind_a_training_that_has_gone_on() {
+    let mut world = completed_pipeline();
+    world.must(resume("pipe", JobChanges::default()), Outcome::PRECONDITION);
+    world.ok(resume(FIT, JobChanges { rounds: 2, ..JobChanges::default() }));
+    let epoch = world.assign(&trainer(FIT, 0), NODES[0]);
+    world.whole_round(FIT, 1, epoch);
+    end_trainer(&mut world, FIT, epoch);
+    world.ok(resume("pipe", JobChanges::default()));
+    assert_eq!((open_steps(&world), world.job(FIT).rounds_committed), (vec!["check"], 2));
+    world.end("pipe/check", TaskStatus::COMPLETED);
+    world.must(resume("pipe", JobChanges::default()), Outcome::PRECONDITION);
+    world.check();
+}
+
+#[test]
+fn a_resume_runs_the_steps_with_new_code_and_keeps_the_earlier_model() {
+    let mut world = completed_pipeline();
+    let model = world.job(FIT).model_artifact;
+    let changes = new_code(&mut world, &["prepare", "fit"]);
+    world.ok(resume("pipe", changes));
+    assert_eq!(open_steps(&world), ["check"]);
+    world.end("pipe/check", TaskStatus::COMPLETED);
+
+    let changes = new_code(&mut world, &["fit", "check"]);
+    let bundle = changes.get_task().bundle_artifact.clone();
+    world.ok(resume("pipe", changes));
+    assert_eq!(open_steps(&world), ["prepare", "fit", "check"]);
+    assert_eq!(world.task("pipe/prepare").get_spec().bundle_artifact, bundle);
+    world.check();
+    world.end("pipe/prepare", TaskStatus::COMPLETED);
+    assert_eq!((world.job(FIT).phase, world.job(FIT).rounds_committed), (JobPhase::JOB_INIT, 0));
+    let earlier = views::find_artifact(&world.rows, "pipe/fit/earlier/model").expect("memory");
+    assert_eq!(earlier.map(|row| row.artifact_id.to_string()), Some(model));
+    world.check();
+}

@@ -113,6 +113,7 @@ impl UploadChunk for GradientChunk {
             compute_ms: self.compute_ms,
             repeated_ms: self.repeated_ms,
             state_holder: self.state_holder.take().into(),
+            state_blake3: self.take_state_blake3(),
             is_final_state: self.is_final_state,
             batches: self.batches.take().into(),
             needs_main: self.needs_main,

@@ -5,14 +5,14 @@
 //! the newest, so it compares its bytes with those of the workers. The leader itself stores only a
 //! job's last model, because the job waits for that.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raftgrid_fragments::coding::Coding;
 use raftgrid_fragments::placement;
 use raftgrid_os::pool::Pool;
-use raftgrid_proto::v1::{ArtifactRow, JobPhase, JobRow};
+use raftgrid_proto::v1::{ArtifactRow, Command_oneof_kind, FailJob, JobPhase, JobRow};
 use raftgrid_state_machine::limits::PLACEMENT_MAX;
 use raftgrid_state_machine::views;
 use slog::warn;
@@ -20,9 +20,9 @@ use slog::warn;
 use crate::artifacts::decode_locks::DecodeLocks;
 use crate::artifacts::rereplicate::Rereplication;
 use crate::artifacts::store::Artifacts;
-use crate::limits::{CHECKPOINT_AFTER_SIZES, CHECKPOINT_AFTER_UPDATES};
+use crate::limits::{CHECKPOINT_AFTER_SIZES, CHECKPOINT_AFTER_UPDATES, LAST_MODEL_ATTEMPTS_MAX};
 use crate::log::quota;
-use crate::ports::CallError;
+use crate::ports::{CallError, Caller};
 use crate::training::confirmation;
 
 #[derive(Clone)]
@@ -31,13 +31,21 @@ pub(crate) struct Checkpoints {
     pool: Pool,
     /// The jobs that have a checkpoint in the pool. Each has at most one.
     busy_jobs: Arc<Mutex<BTreeSet<String>>>,
+    /// By job: the failed attempts in a row to store its last model.
+    failures: Arc<Mutex<BTreeMap<String, u32>>>,
     /// By model. A sum may need the checkpoint that the pool is making.
     locks: Arc<DecodeLocks>,
 }
 
 impl Checkpoints {
     pub(crate) fn new(artifacts: Arc<Artifacts>, pool: Pool) -> Self {
-        Self { artifacts, pool, busy_jobs: Arc::default(), locks: Arc::default() }
+        Self {
+            artifacts,
+            pool,
+            busy_jobs: Arc::default(),
+            failures: Arc::default(),
+            locks: Arc::default(),
+        }
     }
 
     /// Call it on the leader, with the newest model of a job.
@@ -79,8 +87,9 @@ impl Checkpoints {
         let is_last = job.get_job().model_artifact == newest.to_string()
             && job.get_job().phase == JobPhase::JOB_STORING;
         if is_last {
-            self.store(newest)?;
-            return self.complete(job_id, newest);
+            let stored = self.store(newest);
+            self.count_last_attempt(job_id, &stored)?;
+            return stored.and_then(|()| self.complete(job_id, newest));
         }
         let Some(lineage) = self.artifacts.committed(newest)?.lineage.take() else { return Ok(()) };
         if !self.is_due(&self.artifacts.committed(lineage.model)?)? {
@@ -94,6 +103,40 @@ impl Checkpoints {
         started.inspect_err(|_| {
             self.artifacts.unresponsive.note(follower, self.artifacts.clock.monotonic_ms());
         })
+    }
+
+    /// Fails a job whose last model can't be made. `gridctl job resume` tries it again.
+    fn count_last_attempt(
+        &self,
+        job_id: &str,
+        result: &Result<(), CallError>,
+    ) -> Result<(), CallError> {
+        let mut failures = self.failures.lock();
+        let earlier = failures.remove(job_id).unwrap_or(0);
+        let Err(error) = result else { return Ok(()) };
+        // A replica that is away may have the only intact fragment.
+        let is_any_silent =
+            !self.artifacts.unresponsive.list(self.artifacts.clock.monotonic_ms()).is_empty();
+        let is_lasting = match error {
+            CallError::Internal(_) | CallError::Full(_) | CallError::Unavailable(_) => {
+                !is_any_silent
+            }
+            _ => false,
+        };
+        let count = earlier + u32::from(is_lasting);
+        if count < LAST_MODEL_ATTEMPTS_MAX {
+            failures.insert(job_id.to_owned(), count);
+            return Ok(());
+        }
+        drop(failures);
+        let command = FailJob {
+            job_id: job_id.to_owned(),
+            phase: JobPhase::JOB_FAILED,
+            reason: format!("its last model can't be stored: {error}"),
+            ..FailJob::default()
+        };
+        let command = Caller::default().command("", Command_oneof_kind::fail_job(command));
+        self.artifacts.proposals.propose_one(command).map(drop)
     }
 
     fn job(&self, job_id: &str) -> Result<JobRow, CallError> {

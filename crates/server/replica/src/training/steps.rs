@@ -228,10 +228,12 @@ fn name_held_state(
     mut previous: ContributionRow,
     step: &mut ShardStep,
 ) -> Result<(), RowsError> {
+    let description = previous.take_description();
+    step.held_state_blake3 = description.state_blake3;
     // A call to a machine that is gone could take longer than the replay.
     let node = views::get_node(rows, &previous.node_id)?;
     if node.is_some_and(|node| node.status == NodeStatus::HEALTHY) {
-        step.state_holder = previous.take_description().state_holder;
+        step.state_holder = description.state_holder;
     }
     step.set_held_state(StateId {
         shard: previous.shard,

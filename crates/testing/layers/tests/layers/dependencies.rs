@@ -37,6 +37,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("fragments", &["proto", "crashpoint", "os"]),
     // Knows one folder, and nothing about the cluster.
     ("checkpoints", &["proto", "os"]),
+    ("folder-simulator", &["proto", "checkpoints"]),
     ("worker", &["proto", "aggregation", "checkpoints", "config", "crashpoint", "os"]),
     (
         "replica",

@@ -11,10 +11,11 @@ const LINTS_ON: &str =
     "#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]";
 
 /// The roots of the pure crates and modules outside `crates/pure`.
-const OTHER_ROOTS: [&str; 4] = [
+const OTHER_ROOTS: [&str; 5] = [
     "crates/embed/embed-core/src/lib.rs",
     "crates/storage/fragments/src/coding.rs",
     "crates/storage/raft-driver/src/core/mod.rs",
+    "crates/testing/folder-simulator/src/lib.rs",
     "crates/worker/checkpoints/src/core/mod.rs",
 ];
 

@@ -394,10 +394,10 @@ fn a_log_without_an_identity_or_without_its_tables_is_refused() {
         );
     }
     let newer = machine.after_crash(crate::common::Crash::Process);
-    fs::write(newer.dir().join("identity"), "{\"format\":3,\"shape\":\"unknown\"}").unwrap();
+    fs::write(newer.dir().join("identity"), "{\"format\":99,\"shape\":\"unknown\"}").unwrap();
     assert!(matches!(
         newer.open(bootstrap(2, &[1, 2, 3])),
-        Err(StoreError::UnknownFormat { found: 3, .. })
+        Err(StoreError::UnknownFormat { found: 99, .. })
     ));
 }
 

@@ -5,11 +5,13 @@ use std::io;
 use std::path::Path;
 
 use raftgrid_base::hex;
-use raftgrid_checkpoints::core::manifest::{Chunk, Manifest};
+use raftgrid_checkpoints::core::manifest::{Chunk, Manifest, Stored};
 use raftgrid_checkpoints::core::paths;
+use raftgrid_checkpoints::core::restore::Storage;
 use raftgrid_checkpoints::files::restore::Restore;
 use raftgrid_client::{Client, ClientError};
 use raftgrid_proto::checkpoints::SNAPSHOT_KIND;
+use raftgrid_proto::outputs::variant_name;
 use raftgrid_proto::v1::StatArtifactRequest;
 use raftgrid_rpc::methods::STAT_ARTIFACT;
 use raftgrid_terminal::failure::{Failure, Result};
@@ -32,7 +34,7 @@ pub(super) fn describe(
     lines: &mut Vec<(&str, String)>,
     json: &mut Value,
 ) -> Result<()> {
-    let manifest = manifest(client, id)?;
+    let manifest = manifest(client, id)?.with_all_variants();
     let all_paths = manifest.entries.keys();
     let top: Vec<&str> =
         all_paths.filter(|path| paths::parent(path) == Some("")).map(String::as_str).collect();
@@ -53,21 +55,28 @@ pub(super) fn get(context: &Context, client: &Client, id: &str, target: &Path) -
         let cause = format!("{} exists, and checkpoints need a new folder", target.display());
         return Err(Failure::new(cause, "another path"));
     }
-    let manifest = manifest(client, id)?;
-    let part = target.with_added_extension("raftgrid-part");
+    let stored = manifest(client, id)?;
+    let mut targets = vec![(target.to_owned(), stored.with_all_variants())];
+    // A checkpoint folder that is one file gets the versions of other members beside it.
+    for variant in stored.entries.get("").into_iter().flat_map(Stored::conflicts) {
+        let beside = variant_name(&target.display().to_string(), variant.writer);
+        targets.push((beside.into(), stored.of_member(variant.writer)));
+    }
     let progress = Progress::bytes("downloading", context.output);
-    let total_bytes = manifest.total_bytes();
+    let total_bytes = targets.iter().map(|(_, manifest)| manifest.total_bytes()).sum();
     let mut done_bytes = 0;
-    let restored =
-        Restore { root: &part, manifest: &manifest, keeps_others: false }.run(|chunk, file| {
+    let written = targets.iter().try_for_each(|(target, manifest)| -> Result<()> {
+        let part = target.with_added_extension("raftgrid-part");
+        Restore { root: &part, manifest, storage: Storage::Private }.run(|chunk, file| {
             done_bytes += append(client, chunk, file)?;
             progress.set(done_bytes, total_bytes);
             Ok::<(), ClientError>(())
-        });
+        })?;
+        let cause = |error| format!("failed to write {}: {error}", target.display());
+        fs::rename(&part, target).map_err(|error| Failure::new(cause(error), ""))
+    });
     progress.finish();
-    restored?;
-    let failed = |error| Failure::new(format!("failed to write {}: {error}", target.display()), "");
-    fs::rename(&part, target).map_err(failed)?;
+    written?;
     let text = format!("{}: {} bytes", target.display(), thousands(u128::from(total_bytes)));
     context.output.done(text, &json!({"artifact": id, "bytes": total_bytes, "file": target}));
     Ok(())

@@ -2,6 +2,7 @@
 
 pub mod audit;
 mod calls;
+mod changed_steps;
 mod drawing;
 mod failures;
 pub mod flower;
@@ -14,6 +15,7 @@ pub mod replay;
 pub mod rerun;
 pub mod results;
 pub mod resume;
+mod resume_report;
 mod round_count;
 pub mod round_rules;
 mod round_times;
@@ -69,7 +71,7 @@ pub enum Job {
     Retry(Name),
     /// Run an ended job again, as a new job with the same files
     Rerun(rerun::Rerun),
-    /// Continue a paused job, a training, a job with checkpoints, or a failed pipeline
+    /// Continue a paused job, a training, a job with checkpoints, or a pipeline
     Resume(resume::Resume),
     /// Change the number of trainers of an elastic job, or of one with job.rounds()
     Scale(scale::Scale),
@@ -221,6 +223,7 @@ pub(crate) fn job_json(job: &JobMessage) -> Value {
         "type": calls::job_type(job),
         "phase": job.status,
         "reason": job.get_reason(),
+        "lineage": job.get_lineage(),
         "owner": job.get_principal(),
         "stopped": job.get_stopped(),
         "created_at_ms": job.get_created_at_ms(),
@@ -328,6 +331,7 @@ fn show(context: &Context, response: &GetJobResponse, waits: String) {
         ("created", ago(job.get_created_at_ms() / 1_000)),
         ("finished", ago(job.get_finished_at_ms() / 1_000)),
     ];
+    pairs.extend(job.get_lineage().iter().map(|line| ("history", line.clone())));
     if job.get_spec().has_train() {
         pairs.extend(training_lines(job));
         pairs.extend(goodput::lines(job));

@@ -7,13 +7,14 @@ use std::time::Duration;
 use raftgrid_client::Client;
 use raftgrid_job_files::JobFile;
 use raftgrid_proto::platforms;
-use raftgrid_proto::v1::{GetJobResponse, JobChanges, JobPhase, JobSpec};
+use raftgrid_proto::v1::{GetJobResponse, JobChanges, JobPhase, JobSpec, Phase, Task};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::{Output, json_or_text};
+use serde_json::Value;
 use structopt::StructOpt;
 
 use super::upload::{upload, upload_inputs};
-use super::{job_json, rounds, train};
+use super::{changed_steps, job_json, resume_report, rounds, train};
 use crate::context::Context;
 use crate::task::checkpoints::CheckpointRules;
 use crate::task::resources::Resources;
@@ -49,6 +50,12 @@ pub struct Resume {
     pub checkpoints: CheckpointRules,
     #[structopt(flatten)]
     pub resources: Resources,
+    /// Don't run this completed step of a pipeline again for the new code; repeatable
+    #[structopt(long, value_name = "STEP", number_of_values = 1, requires = "folder")]
+    pub keep: Vec<String>,
+    /// Append the ARGUMENTS to those that the script has
+    #[structopt(long, requires = "args")]
+    pub add: bool,
     /// Print a line for each round until the job ends
     #[structopt(long)]
     pub watch: bool,
@@ -66,7 +73,8 @@ pub fn run(context: &Context, args: &Resume) -> Result<()> {
     }
     let client = context.client()?;
     let name = &args.name;
-    let mut old = ended_tasks(context, &client, name)?.take_job();
+    let mut answer = ended_tasks(context, &client, name)?;
+    let old = answer.take_job();
     let trained = old.get_rounds_committed();
     let may_be_over = old.get_spec().has_train()
         && old.phase == JobPhase::JOB_COMPLETED
@@ -78,8 +86,15 @@ pub fn run(context: &Context, args: &Resume) -> Result<()> {
         );
         return Err(Failure::new(format!("job {name} has trained {trained} rounds"), hint));
     }
-    let changes = changes(&client, args, old.take_spec(), context.output)?;
+    let changes = changes(&client, args, old.get_spec(), answer.get_tasks(), context.output)?;
     let job = client.resume_job(name, changes)?;
+    for line in resume_report::differences(old.get_spec(), job.get_spec()) {
+        context.output.note(line);
+    }
+    if job.get_spec().field_type == "dag" {
+        let steps = client.get_job(name)?.take_tasks();
+        context.output.note(resume_report::steps(answer.get_tasks(), &steps));
+    }
     context.output.done(format!("job {name} is {}", job.status), &job_json(&job));
     if args.watch {
         rounds::verdict(&rounds::follow(context, &client, name, true)?)
@@ -95,7 +110,10 @@ fn ended_tasks(context: &Context, client: &Client, name: &str) -> Result<GetJobR
         let answer = client.get_job(name)?;
         let phase = answer.get_job().get_phase();
         let is_halted = phase == JobPhase::JOB_PAUSED && answer.has_checkpoints();
-        if !(phase.is_over() || is_halted) || answer.get_tasks().iter().all(rounds::has_ended) {
+        let tasks = answer.get_tasks();
+        let has_open = (phase.is_over() || is_halted) && !tasks.iter().all(rounds::has_ended);
+        let is_stopping = |task: &Task| task.phase == Phase::PHASE_STOPPING;
+        if !has_open && (phase != JobPhase::JOB_PAUSED || !tasks.iter().any(is_stopping)) {
             return Ok(answer);
         }
         if !std::mem::replace(&mut has_noted, true) {
@@ -122,9 +140,11 @@ fn check_flags(args: &Resume, spec: &JobSpec, changes_its_tasks: bool) -> Result
 fn changes(
     client: &Client,
     args: &Resume,
-    mut spec: JobSpec,
+    old: &JobSpec,
+    tasks: &[Task],
     output: Output,
 ) -> Result<JobChanges> {
+    let mut spec = old.clone();
     let rounds = args.rounds.unwrap_or(0);
     let platform = args.platform.clone().unwrap_or_default();
     let mut changes = JobChanges {
@@ -133,8 +153,7 @@ fn changes(
         from_round: args.from_round.unwrap_or(0),
         ..JobChanges::default()
     };
-    let old_task = spec.get_task().clone();
-    let mut data = json_or_text(&String::from_utf8_lossy(&spec.task_data));
+    let data = json_or_text(&String::from_utf8_lossy(&spec.task_data));
     let changes_task = args.resources.are_given() || args.checkpoints.are_given();
     let changes_data = !args.args.is_empty() || !args.inputs.is_empty();
     check_flags(args, &spec, changes_task || changes_data)?;
@@ -151,35 +170,54 @@ fn changes(
             folder: Some(folder.clone()),
             schedule: None,
         };
-        upload(client, &mut file, output)?;
+        let bundle = upload(client, &mut file, output)?;
+        if let Some(bundle) = bundle.filter(|_| old.field_type == "dag") {
+            let unchanged = changed_steps::unchanged(client, &args.name, tasks, &bundle.tar)?;
+            changes.unchanged_steps = [unchanged, kept_steps(args, tasks)?].concat().into();
+        }
         spec = file.spec;
     }
     args.resources.put(spec.mut_task());
     args.checkpoints.put(spec.mut_task())?;
-    if *spec.get_task() != old_task && (args.folder.is_some() || changes_task) {
+    if *spec.get_task() != *old.get_task() && (args.folder.is_some() || changes_task) {
         changes.set_task(spec.take_task());
     }
     if changes_data && data.is_object() {
-        if !args.args.is_empty() {
-            let key = if spec.field_type == "command" { "argv" } else { "args" };
-            data[key] = args.args.clone().into();
-        }
-        for (file, artifact) in train::inputs(&args.inputs)? {
-            if data["inputs"][file] == artifact {
-                let cause = format!(
-                    "job {} keeps the version that {artifact} meant at its start",
-                    args.name
-                );
-                return Err(Failure::new(
-                    cause,
-                    format!("--input {file}=NAME@VERSION, from gridctl artifact ls"),
-                ));
-            }
-            data["inputs"][file] = artifact.into();
-        }
-        spec.set_task_data(data.to_string().into_bytes());
+        spec.set_task_data(new_command(args, &spec.field_type, data)?.to_string().into_bytes());
         upload_inputs(client, &mut spec, output)?;
         changes.set_task_data(spec.task_data);
     }
     Ok(changes)
+}
+
+fn kept_steps(args: &Resume, steps: &[Task]) -> Result<Vec<String>> {
+    let exists =
+        |name: &&String| steps.iter().any(|it| it.task_id == format!("{}/{name}", args.name));
+    match args.keep.iter().find(|name| !exists(name)) {
+        None => Ok(args.keep.clone()),
+        Some(name) => Err(Failure::usage(
+            format!("job {} has no step {name}", args.name),
+            format!("gridctl job describe {}", args.name),
+        )),
+    }
+}
+
+/// Returns the job's data with the new arguments and inputs.
+fn new_command(args: &Resume, job_type: &str, mut data: Value) -> Result<Value> {
+    if !args.args.is_empty() {
+        let key = if job_type == "command" { "argv" } else { "args" };
+        let mut words = data[key].as_array().filter(|_| args.add).cloned().unwrap_or_default();
+        words.extend(args.args.iter().map(|word| Value::from(word.as_str())));
+        data[key] = words.into();
+    }
+    for (file, artifact) in train::inputs(&args.inputs)? {
+        if data["inputs"][file] == artifact {
+            let name = &args.name;
+            let cause = format!("job {name} keeps the version that {artifact} meant at its start");
+            let hint = format!("--input {file}=NAME@VERSION, from gridctl artifact ls");
+            return Err(Failure::new(cause, hint));
+        }
+        data["inputs"][file] = artifact.into();
+    }
+    Ok(data)
 }

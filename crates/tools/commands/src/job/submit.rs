@@ -69,8 +69,8 @@ pub fn run(context: &Context, args: &Submit) -> Result<()> {
 fn submit(context: &Context, mut file: JobFile, args: &Submit) -> Result<()> {
     let client = context.client()?;
     let bundle = upload(&client, &mut file, context.output)?;
-    let spec = file.spec;
-    note_unused_gpus(&client, &spec, context.output);
+    let mut spec = file.spec;
+    reserve_gpus(&client, &mut spec, context.output)?;
     let answer = submit_or_explain(&client, spec, bundle.as_ref(), false, context.output)?;
     if answer.get_existing() && !args.exist_ok {
         name_conflict::check_runs(&client, answer.get_job_id())?;
@@ -158,18 +158,15 @@ pub(crate) fn warn_if_unplaceable<T>(
     }
 }
 
-/// Tells the user if a training won't see the GPUs of the cluster.
-pub(crate) fn note_unused_gpus(client: &Client, spec: &JobSpec, output: Output) {
-    if !spec.has_train() || spec.get_task().get_resources().gpus > 0 {
-        return;
+/// Asks for the GPUs that a job takes if there are any, if the cluster has some now. The cluster
+/// then says at once if no node has enough. Otherwise it decides when it gets its first GPUs.
+pub(crate) fn reserve_gpus(client: &Client, spec: &mut JobSpec, output: Output) -> Result<()> {
+    let count = spec.get_task().gpus_if_any;
+    if count > 0 && client.list_nodes()?.iter().any(|node| node.get_capacity().gpus > 0) {
+        spec.mut_task().mut_resources().gpus = count;
+        output.note("each process gets a GPU; for none, use --gpus 0, or gpus = 0 in [task]");
     }
-    // The job runs without this note, too.
-    if client.list_nodes().is_ok_and(|nodes| nodes.iter().any(|node| node.get_capacity().gpus > 0))
-    {
-        output.note(format_args!(
-            "the trainers get no GPU; to give each one, use --gpus 1, or gpus = 1 in [task]"
-        ));
-    }
+    Ok(())
 }
 
 fn read(args: &Submit) -> Result<JobFile> {

@@ -2,17 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-use raftgrid_client::Client;
 use raftgrid_job_files::{JobFile, folder_of};
-use raftgrid_proto::v1::JobSpec;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
-use raftgrid_terminal::output::Output;
 use serde_json::json;
 use structopt::StructOpt;
 use structopt::clap::AppSettings;
 
-use super::submit::submit_spec;
+use super::submit::{reserve_gpus, submit_spec};
 use super::upload::upload;
 use super::waiting::WaitingReasons;
 use super::{logs, train};
@@ -27,7 +24,7 @@ pub struct Torchrun {
     /// Nodes of torchrun, each on the idlest machine; MIN:MAX allows fewer
     #[structopt(long, default_value = "1", value_name = "N")]
     pub nnodes: String,
-    /// Processes on each; each gets a GPU if the cluster has any now
+    /// Processes on each; each gets a GPU if the cluster has or had any
     #[structopt(long, default_value = "1", value_name = "N")]
     pub nproc_per_node: u32,
     #[structopt(flatten)]
@@ -60,9 +57,7 @@ pub fn run(context: &Context, args: &Torchrun) -> Result<()> {
     let mut file = args.job_file()?;
     let client = context.client()?;
     let bundle = upload(&client, &mut file, context.output)?;
-    if args.task.placement.resources.gpus.is_none() {
-        give_gpus(&client, &mut file.spec, args.nproc_per_node, context.output)?;
-    }
+    reserve_gpus(&client, &mut file.spec, context.output)?;
     if !file.spec.get_task().has_checkpoints() {
         context.output.note("warning: without --checkpoints PATH, a restart begins from zero");
     }
@@ -80,16 +75,6 @@ pub fn run(context: &Context, args: &Torchrun) -> Result<()> {
     logs::run(context, &client, name, true, None)?;
     drop(reasons);
     super::wait(context, &client, name)
-}
-
-/// A task sees only the GPUs that it has reserved, and most scripts use the processor without any.
-fn give_gpus(client: &Client, spec: &mut JobSpec, processes: u32, output: Output) -> Result<()> {
-    let has_gpus = client.list_nodes()?.iter().any(|node| node.get_capacity().gpus > 0);
-    if has_gpus && spec.get_task().get_resources().gpus == 0 {
-        spec.mut_task().mut_resources().gpus = processes;
-        output.note("each process gets a GPU; for none, use --gpus 0");
-    }
-    Ok(())
 }
 
 impl Torchrun {

@@ -17,7 +17,7 @@ use structopt::StructOpt;
 
 use super::round_rules::{ELASTIC, RoundRules, put_rules};
 use super::rounds;
-use super::submit::{note_unused_gpus, submit_spec};
+use super::submit::{reserve_gpus, submit_spec};
 use super::upload::upload;
 use crate::context::Context;
 use crate::packing::bundle::Bundle;
@@ -59,7 +59,7 @@ pub struct Train {
     pub quorum: Option<u32>,
     #[structopt(flatten)]
     pub rules: RoundRules,
-    /// Seed of job.seed and of every step of job.rounds()
+    /// Seed of job.seed, of every step of job.rounds(), and of the loop of a Run
     #[structopt(long, default_value = "0", value_name = "N")]
     pub seed: u64,
     /// Share of the steps to compute twice, 0 to 1 [default: only idle trainers do]
@@ -195,8 +195,8 @@ pub(crate) fn check(args: &Train) -> Result<()> {
 pub(crate) fn submit(client: &Client, args: &Train, output: Output) -> Result<Submitted> {
     let mut file = job_file(args)?;
     let bundle = upload(client, &mut file, output)?.expect("a job with a script has a folder");
-    let spec = file.spec;
-    note_unused_gpus(client, &spec, output);
+    let mut spec = file.spec;
+    reserve_gpus(client, &mut spec, output)?;
     let at = Instant::now();
     let answer = submit_spec(client, spec, Some(&bundle), args.task.placement.fail_fast, output)?;
     Ok(Submitted {

@@ -17,6 +17,7 @@ use crate::packing::bundle::{self, Bundle};
 
 /// Parts of the names of variables that usually hold a credential.
 const CREDENTIAL_WORDS: [&str; 5] = ["_TOKEN", "_SECRET", "PASSWORD", "API_KEY", "ACCESS_KEY"];
+const CREDENTIAL_CHARACTERS_MIN: usize = 8;
 
 /// Uploads the files of a job, and names their artifacts in its spec. Returns the folder that it
 /// packed.
@@ -25,8 +26,8 @@ pub(crate) fn upload(
     file: &mut JobFile,
     output: Output,
 ) -> Result<Option<Bundle>> {
+    refuse_credentials(file)?;
     let bundle = pack(file)?;
-    warn_of_credentials(file, output);
     let spec = &mut file.spec;
     upload_inputs(client, spec, output)?;
     if let Some((bundle, folder)) = bundle.as_ref().zip(file.folder.as_deref()) {
@@ -93,12 +94,33 @@ fn describe(bundle: &Bundle, folder: &Path, task: &TaskSpec, output: Output) {
     }
 }
 
-fn warn_of_credentials(file: &JobFile, output: Output) {
-    for name in file.tasks().flat_map(|task| &task.env).map(|variable| variable.get_key()) {
-        if CREDENTIAL_WORDS.iter().any(|word| name.ends_with(word)) {
-            output.note(format_args!(
-                "warning: all who may read the job see {name}; use gridctl secret put {name}"
-            ));
-        }
+fn refuse_credentials(file: &JobFile) -> Result<()> {
+    let mut variables = file.tasks().flat_map(|task| &task.env);
+    let Some(found) = variables.find(|it| is_credential(&it.key, &it.value)) else { return Ok(()) };
+    let name = &found.key;
+    Err(Failure::usage(
+        format!("all who may read the job would see {name}"),
+        format!("gridctl secret put {name}, and secrets = [\"{name}\"] in [task]"),
+    ))
+}
+
+/// Unlike `<|endoftext|>` in EOS_TOKEN, a path or a switch.
+fn is_credential(name: &str, value: &str) -> bool {
+    CREDENTIAL_WORDS.iter().any(|word| name.ends_with(word))
+        && value.chars().count() >= CREDENTIAL_CHARACTERS_MIN
+        && !value.starts_with(['<', '[', '/', '$'])
+        && !value.contains(char::is_whitespace)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_value_that_may_be_a_credential_is_refused() {
+        assert!(is_credential("HF_TOKEN", "hf_abcdefghijklmnop"));
+        assert!(!is_credential("EOS_TOKEN", "<|endoftext|>"));
+        assert!(!is_credential("USE_API_KEY", "true"));
+        assert!(!is_credential("MODEL", "hf_abcdefghijklmnop"));
     }
 }

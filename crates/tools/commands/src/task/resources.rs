@@ -50,6 +50,9 @@ impl Resources {
         if !self.are_given() {
             return;
         }
+        if self.gpus.is_some() {
+            spec.gpus_if_any = 0;
+        }
         let old = spec.mut_resources();
         old.cpu_milli = self.cpu_milli.unwrap_or(old.cpu_milli);
         old.memory_bytes = self.memory.unwrap_or(old.memory_bytes);

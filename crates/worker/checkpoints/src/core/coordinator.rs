@@ -6,25 +6,47 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::draft::{Basis, Draft};
-use super::listing::Listing;
+use raftgrid_base::mutant;
+
+use super::draft::{Basis, Draft, Need};
+use super::gang::Gang;
+use super::incomplete::Incomplete;
 use super::manifest::Manifest;
 use super::messages::{Answer, End, Order, Plan, Program, Report, Upload};
-use super::paths;
 use super::rules::Rules;
-use crate::limits::{LAST_ORDERS_MAX, QUIET_TIMES_BEFORE_WARNING, RETRY_PAUSE_MS};
+use super::watchdog::Watchdog;
+use super::{hazards, paths};
+use crate::limits::{LAST_ORDERS_MAX, RETRY_PAUSE_MS};
 
 /// What the coordinator needs from the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Commit this snapshot, and call `committed` or `not_committed`.
-    Commit { manifest: Manifest, has_new_checkpoint: bool },
+    Commit(Commit),
+    /// Delete the chunks that no snapshot has, before the members get the next plan.
+    Discard,
     /// Tell the user why saves aren't being stored. The next checkpoint ends the warning.
     Warn(String),
     /// Tell the user, once for the job.
     Note(String),
     /// Stop the job until its user has changed it.
     Refuse(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Commit {
+    pub manifest: Manifest,
+    pub has_new_checkpoint: bool,
+    /// All programs have succeeded, and this is their result.
+    pub is_final: bool,
+}
+
+/// The draft of the current order.
+struct Ordered {
+    draft: Draft,
+    is_final: bool,
+    /// All members have answered, and its saves haven't changed.
+    is_confirmed: bool,
 }
 
 pub struct Coordinator {
@@ -34,18 +56,22 @@ pub struct Coordinator {
     /// The program must read a restored file before it saves.
     must_resume: bool,
     port: u16,
+    gang: Gang,
     plan: Option<Plan>,
-    /// Belongs to the order of the plan.
+    /// Follows from the reports and from `stored`. `None` after they have changed.
     draft: Option<Draft>,
-    is_final: bool,
+    ordered: Option<Ordered>,
+    /// The last order that has left chunks without a snapshot.
+    abandoned: Option<Draft>,
     serial: u64,
     /// Orders since a program was interrupted.
     last_orders: u32,
     paused_until_ms: u64,
-    /// Since when a save has been waiting, without a new checkpoint in between.
-    waiting_since_ms: Option<u64>,
-    has_warned: bool,
+    /// Since when a complete checkpoint has waited for a best model.
+    held_since_ms: Option<u64>,
+    watchdog: Watchdog,
     is_folder_missing: bool,
+    refusal: Option<String>,
 }
 
 impl Coordinator {
@@ -58,15 +84,18 @@ impl Coordinator {
             given,
             must_resume,
             port,
+            gang: Gang::default(),
             plan: None,
             draft: None,
-            is_final: false,
+            ordered: None,
+            abandoned: None,
             serial: 0,
             last_orders: 0,
             paused_until_ms: 0,
-            waiting_since_ms: None,
-            has_warned: false,
+            held_since_ms: None,
+            watchdog: Watchdog::default(),
             is_folder_missing: false,
+            refusal: None,
         }
     }
 
@@ -75,275 +104,304 @@ impl Coordinator {
         self.plan.as_ref()
     }
 
-    /// `reports` has the newest report of each rank that has sent one. `lost` has the ranks whose
-    /// leases have ended. `now_ms` is a monotonic time.
-    pub fn step(
-        &mut self,
-        now_ms: u64,
-        reports: &BTreeMap<u32, Report>,
-        lost: &BTreeSet<u32>,
-    ) -> Vec<Action> {
-        let reports: Option<Vec<&Report>> =
-            (0..self.rules.members).map(|rank| reports.get(&rank)).collect();
-        let Some(reports) = reports else { return Vec::new() };
+    /// Call it for the reports in the order in which they were sent, and for the own one last.
+    pub fn receive(&mut self, rank: u32, report: &Report) {
+        if self.gang.reports.get(&rank) == Some(report) || rank >= self.rules.members {
+            return;
+        }
+        if report.program == Program::Interrupted {
+            self.gang.first_interrupted.get_or_insert(rank);
+        }
+        self.gang.reports.insert(rank, report.clone());
+        self.draft = None;
+    }
+
+    /// `lost` has the ranks that have no lease any more. `now_ms` is a monotonic time.
+    pub fn step(&mut self, now_ms: u64, lost: &BTreeSet<u32>) -> Vec<Action> {
+        if let Some(reason) = &self.refusal {
+            return vec![Action::Refuse(reason.clone())];
+        }
         match &self.plan {
-            None => self.start(&reports),
+            _ if self.gang.reports.len() < self.rules.members as usize => Vec::new(),
+            None => self.start(),
             Some(Plan { end: Some(_), .. }) => Vec::new(),
-            Some(Plan { order: Some(_), .. }) => self.collect(now_ms, &reports, lost),
+            Some(Plan { order: Some(_), .. }) => self.collect(now_ms, lost),
             Some(_) if !lost.is_empty() => self.end(End::Interrupted(None)),
-            Some(_) => self.watch(now_ms, &reports),
+            Some(_) => self.watch(now_ms),
         }
     }
 
-    /// Call it when the cluster has accepted the manifest of `Action::Commit`.
-    pub fn committed(&mut self, manifest: Manifest) {
-        let draft = self.finish_order().unwrap_or_default();
-        self.stored = manifest;
-        self.plan.get_or_insert_default().deleted = draft.deleted;
-        if draft.has_new_checkpoint {
-            self.waiting_since_ms = None;
-            self.has_warned = false;
+    /// Call it when the cluster has accepted an `Action::Commit`.
+    pub fn committed(&mut self, commit: Commit) {
+        self.refusal = self.finish_order().and_then(|draft| draft.hazards.refusal);
+        self.abandoned = None;
+        self.stored = commit.manifest;
+        self.draft = None;
+        if commit.has_new_checkpoint {
+            self.watchdog = Watchdog::default();
         }
-        if self.is_final {
+        if commit.is_final {
             self.end(End::Complete);
         }
-    }
-
-    /// Whether all programs have succeeded, and the current snapshot is their last one.
-    pub fn is_final(&self) -> bool {
-        self.is_final
     }
 
     /// Call it when a member or the cluster can't store the snapshot. Another one is tried later.
     pub fn not_committed(&mut self, now_ms: u64, why: &str) -> Action {
-        self.finish_order();
+        self.abandon_order();
         self.paused_until_ms = now_ms + RETRY_PAUSE_MS;
         Action::Warn(format!("saves aren't being stored: {why}"))
     }
 
+    fn plan_mut(&mut self) -> &mut Plan {
+        self.plan.get_or_insert_default()
+    }
+
     fn finish_order(&mut self) -> Option<Draft> {
-        self.plan.get_or_insert_default().order = None;
-        self.draft.take()
+        self.plan.iter_mut().for_each(|plan| plan.order = None);
+        self.ordered.take().map(|ordered| ordered.draft)
+    }
+
+    fn abandon_order(&mut self) {
+        let draft = self.finish_order().filter(|draft| draft.need != Need::None);
+        self.abandoned = draft.or(self.abandoned.take());
     }
 
     fn end(&mut self, end: End) -> Vec<Action> {
-        self.finish_order();
-        self.plan.get_or_insert_default().end = Some(end);
-        Vec::new()
+        self.abandon_order();
+        self.plan_mut().end = Some(end);
+        Vec::from_iter(self.abandoned.take().map(|_| Action::Discard))
     }
 
-    fn basis(&self) -> Basis<'_> {
-        Basis { given: &self.given, stored: &self.stored, rules: &self.rules }
+    fn refuse(&mut self, reason: String) -> Vec<Action> {
+        self.abandon_order();
+        self.refusal = Some(reason.clone());
+        let discard = self.abandoned.take().map(|_| Action::Discard);
+        Vec::from_iter(discard.into_iter().chain([Action::Refuse(reason)]))
     }
 
-    fn start(&mut self, reports: &[&Report]) -> Vec<Action> {
-        let root = &self.given.root;
-        if let Some(other) = reports.iter().find(|report| report.root != *root) {
-            return vec![Action::Refuse(format!(
-                "the checkpoint folder is {root} on one machine and {} on another; give all \
-                 workers the same --checkpoint-dir, without a link in it",
-                other.root
-            ))];
+    fn basis(&self, is_final: bool) -> Basis<'_> {
+        Basis { given: &self.given, stored: &self.stored, rules: &self.rules, is_final }
+    }
+
+    fn start(&mut self) -> Vec<Action> {
+        let first = &self.gang.reports[&0].start;
+        let mut starts = self.gang.reports.values().map(|report| &report.start);
+        if let Some(other) = starts.clone().find(|start| start.root != first.root) {
+            return self.refuse(format!(
+                "the checkpoint folder is {} on one machine and {} on another; give all workers \
+                 the same --checkpoint-dir, without a link in it",
+                first.root, other.root
+            ));
         }
-        self.plan = Some(Plan { port: self.port, ..Plan::default() });
+        if starts.any(|start| start.newest != first.newest) {
+            return self.refuse(format!(
+                "only some machines share {}, and they would resume from different checkpoints; \
+                 give all of them the same storage, or use a relative path",
+                first.root
+            ));
+        }
+        self.plan = Some(Plan { port: self.port, seen: self.gang.seen(), ..Plan::default() });
         Vec::new()
+    }
+
+    /// Brings the draft and the plan up to date with the reports. Returns why the job must stop.
+    fn update(&mut self) -> Option<String> {
+        if self.draft.is_some() {
+            return None;
+        }
+        let listings = self.gang.listings(|report| Some(&report.listing))?;
+        let mut draft = self.basis(self.gang.has_succeeded()).draft(&listings);
+        self.plan_mut().seen = self.gang.seen();
+        self.plan_mut().remnants = std::mem::take(&mut draft.remnants);
+        self.draft = Some(draft);
+        let is_missing =
+            self.stored.newest.is_none() && listings.values().all(|it| it.written.is_empty());
+        // A warning of the missing folder must not hide a later one of the first save.
+        if std::mem::replace(&mut self.is_folder_missing, is_missing) != is_missing {
+            self.watchdog = Watchdog::default();
+        }
+        let has_variants =
+            |path: &str| self.given.entries.get(path).is_some_and(|it| !it.variants.is_empty());
+        hazards::outdated_read(&listings, has_variants)
     }
 
     /// Orders the next snapshot, if one is due.
-    fn watch(&mut self, now_ms: u64, reports: &[&Report]) -> Vec<Action> {
-        let interruption = first_interruption(reports);
-        let first_interrupted = interruption.map(|(_, rank)| rank);
-        let is_interrupted = first_interrupted.is_some();
-        if is_interrupted && self.last_orders == 0 {
+    fn watch(&mut self, now_ms: u64) -> Vec<Action> {
+        let interrupted = self.gang.first_interrupted;
+        if interrupted.is_some() && self.last_orders == 0 {
             // The reports of the other members may be older than the last save.
-            return self.order(Draft::default(), true);
+            return self.order(now_ms, Draft::default());
         }
-        if is_interrupted && self.last_orders > LAST_ORDERS_MAX {
-            return self.end(End::Interrupted(first_interrupted));
+        if interrupted.is_some() && self.last_orders > LAST_ORDERS_MAX {
+            return self.end(End::Interrupted(interrupted));
+        }
+        if let Some(reason) = self.update() {
+            return self.refuse(reason);
         }
         if now_ms < self.paused_until_ms {
             return Vec::new();
         }
-        self.is_final = reports.iter().all(|report| report.program == Program::Succeeded);
-        let mut listings = distinct_listings(reports, reports.iter().map(|report| &report.listing));
-        if let Some((at_ns, _)) = interruption {
-            forget_quiet_after(at_ns, self.rules.quiet_ms, &mut listings);
+        if self.is_due(now_ms) {
+            return self.order(now_ms, self.draft.clone().unwrap_or_default());
         }
-        let draft = self.basis().draft(&listings, self.is_final);
-        if draft.is_due {
-            self.waiting_since_ms.get_or_insert(now_ms);
-            return self.order(draft, is_interrupted);
-        }
-        if self.is_final {
+        if self.gang.has_succeeded() {
             self.end(End::Complete);
             let root = &self.given.root;
             return vec![Action::Warn(format!("the program has written nothing to {root}"))];
         }
-        if is_interrupted {
-            return self.end(End::Interrupted(first_interrupted));
+        if interrupted.is_some() {
+            return self.end(End::Interrupted(interrupted));
         }
-        if self.note_whether_folder_is_missing(&listings) {
-            let why = format!("the program hasn't created {} yet", self.given.root);
-            return self.warn_if_late(now_ms, why).into_iter().collect();
+        self.explain(now_ms)
+    }
+
+    /// A checkpoint waits for a best model that is under way, because its state may count on that.
+    fn is_due(&mut self, now_ms: u64) -> bool {
+        let Some(draft) = &self.draft else { return false };
+        let is_interrupted = self.gang.first_interrupted.is_some();
+        let byproduct = draft.hazards.byproduct.as_ref().filter(|_| !self.gang.has_succeeded());
+        match (draft.need, byproduct) {
+            (Need::Checkpoint, Some(why)) => {
+                let held_ms = now_ms - *self.held_since_ms.get_or_insert(now_ms);
+                let is_under_way = matches!(why, Incomplete::NotQuiet(_) | Incomplete::Open(_));
+                let may_go_on = !(why.is_evidence() || (is_interrupted && is_under_way));
+                may_go_on && (is_interrupted || held_ms > 2 * self.rules.short_quiet_ms())
+            }
+            (Need::Backlog, _) => !is_interrupted,
+            (need, _) => need != Need::None,
         }
-        let Some(why) = draft.obstacle else {
-            self.waiting_since_ms = None;
-            return Vec::new();
+    }
+
+    /// Says why no snapshot is due, if saves wait.
+    fn explain(&mut self, now_ms: u64) -> Vec<Action> {
+        let Some(hazards) = self.draft.as_ref().map(|draft| &draft.hazards) else { return vec![] };
+        if let Some(reason) = self.watchdog.check(now_ms, &self.rules, hazards) {
+            return self.refuse(reason);
+        }
+        let why = match hazards.obstacle.as_ref().or(hazards.byproduct.as_ref()) {
+            _ if self.is_folder_missing => {
+                format!("the program hasn't created {} yet", self.given.root)
+            }
+            Some(why) => why.to_string(),
+            None => {
+                self.watchdog.note_idle();
+                return Vec::new();
+            }
         };
-        self.warn_if_late(now_ms, why).into_iter().collect()
+        self.warn_if_late(now_ms, &why)
     }
 
-    /// A warning of the missing folder must not hide a later one of the first save.
-    fn note_whether_folder_is_missing(&mut self, listings: &[Listing]) -> bool {
-        let is_missing =
-            self.stored.newest.is_none() && listings.iter().all(|it| it.written.is_empty());
-        if self.is_folder_missing != is_missing {
-            self.waiting_since_ms = None;
-            self.has_warned = false;
-        }
-        self.is_folder_missing = is_missing;
-        is_missing
+    fn warn_if_late(&mut self, now_ms: u64, why: &str) -> Vec<Action> {
+        Vec::from_iter(self.watchdog.warn_if_late(now_ms, &self.rules, why).map(Action::Warn))
     }
 
-    fn warn_if_late(&mut self, now_ms: u64, why: impl std::fmt::Display) -> Option<Action> {
-        let waited_ms = now_ms - *self.waiting_since_ms.get_or_insert(now_ms);
-        let is_late = waited_ms > self.rules.quiet_ms.saturating_mul(QUIET_TIMES_BEFORE_WARNING);
-        if !is_late || self.has_warned {
-            return None;
-        }
-        self.has_warned = true;
-        Some(Action::Warn(format!("saves aren't being stored: {why}")))
-    }
-
-    fn order(&mut self, draft: Draft, is_interrupted: bool) -> Vec<Action> {
+    fn order(&mut self, now_ms: u64, draft: Draft) -> Vec<Action> {
         self.serial += 1;
-        self.last_orders += u32::from(is_interrupted);
-        let order = Order { serial: self.serial, wanted: draft.wanted.clone() };
-        self.plan.get_or_insert_default().order = Some(order);
-        self.draft = Some(draft);
-        Vec::new()
+        self.last_orders += u32::from(self.gang.first_interrupted.is_some());
+        self.held_since_ms = None;
+        if draft.need == Need::Checkpoint {
+            self.watchdog.note_waiting(now_ms);
+            self.watchdog.note_complete_save();
+        }
+        self.plan_mut().order = Some(Order { serial: self.serial, wanted: draft.wanted() });
+        // Another try of the same saves uses the chunks that are there.
+        let is_useless = |old: &mut Draft| draft.need != Need::None && !old.has_same_saves(&draft);
+        let discard =
+            self.abandoned.take_if(is_useless).filter(|_| !mutant::on("folder_chunks_stay"));
+        let is_final = self.gang.has_succeeded();
+        self.ordered = Some(Ordered { draft, is_final, is_confirmed: false });
+        Vec::from_iter(discard.map(|_| Action::Discard))
     }
 
     /// Waits for the answers to the order, and then for the uploads.
-    fn collect(&mut self, now_ms: u64, reports: &[&Report], lost: &BTreeSet<u32>) -> Vec<Action> {
-        let answers: Vec<Option<&Answer>> = reports
-            .iter()
-            .map(|report| report.answer.as_ref().filter(|answer| answer.serial == self.serial))
-            .collect();
-        let is_awaited = |rank: &u32| match answers.get(*rank as usize) {
-            Some(Some(answer)) => answer.upload == Upload::Running,
-            Some(None) => true,
-            None => false,
+    fn collect(&mut self, now_ms: u64, lost: &BTreeSet<u32>) -> Vec<Action> {
+        let is_awaited = |rank: &u32| {
+            let answer = self.gang.reports.get(rank).and_then(|it| answer_to(self.serial, it));
+            answer.is_none_or(|answer| answer.upload == Upload::Running)
         };
         if lost.iter().any(is_awaited) {
             return self.end(End::Interrupted(None));
         }
-        let Some(answers) = answers.into_iter().collect::<Option<Vec<&Answer>>>() else {
-            return Vec::new();
-        };
-        let Some(draft) = self.draft.as_ref().filter(|draft| draft.is_due) else {
-            self.finish_order();
-            return Vec::new();
-        };
-        let listings = distinct_listings(reports, answers.iter().map(|answer| &answer.listing));
-        if !self.basis().is_unchanged(draft, &listings) {
-            self.finish_order();
-            let why = "the program overwrites or deletes them before they are copied";
-            return self.warn_if_late(now_ms, why).into_iter().collect();
+        if let Some(reason) = self.update() {
+            return self.refuse(reason);
         }
-        let has_resumed = reports.iter().any(|report| report.has_resumed);
-        let has_saved = draft.has_new_checkpoint || draft.replaces_weights;
-        if has_saved && self.must_resume && !has_resumed {
-            return vec![Action::Refuse(self.why_not_resumed())];
+        let need = self.ordered.as_ref().map_or(Need::None, |ordered| ordered.draft.need);
+        let is_urgent = |draft: &Draft| draft.need == Need::Checkpoint || self.gang.has_succeeded();
+        if need == Need::Backlog && self.draft.as_ref().is_some_and(is_urgent) {
+            self.abandon_order();
+            return self.watch(now_ms);
         }
-        match completed(draft, &answers) {
-            Upload::Running => Vec::new(),
-            Upload::Failed(why) => vec![self.not_committed(now_ms, &why)],
-            Upload::Done(entries) => {
-                let manifest = Manifest { entries, ..draft.manifest.clone() };
-                let has_new_checkpoint = draft.has_new_checkpoint;
-                let mut actions = notes(draft, reports);
-                actions.push(Action::Commit { manifest, has_new_checkpoint });
-                actions
+        match self.confirm() {
+            None => Vec::new(),
+            Some(false) => {
+                self.abandon_order();
+                match need {
+                    Need::Checkpoint => self.warn_if_late(now_ms, OVERWRITTEN),
+                    Need::None | Need::Backlog | Need::News => Vec::new(),
+                }
+            }
+            Some(true) => self.commit_if_uploaded(now_ms),
+        }
+    }
+
+    /// Returns whether the order is still good, or `None` until all members have answered.
+    fn confirm(&mut self) -> Option<bool> {
+        if self.ordered.as_ref()?.is_confirmed {
+            return Some(true);
+        }
+        let listings = self.gang.listings(|it| Some(&answer_to(self.serial, it)?.listing))?;
+        let mut ordered = self.ordered.take()?;
+        ordered.is_confirmed = ordered.draft.need != Need::None
+            && self.basis(ordered.is_final).confirm(&mut ordered.draft, &listings);
+        self.plan_mut().has_saved |= ordered.is_confirmed && ordered.draft.need == Need::Checkpoint;
+        Some(self.ordered.insert(ordered).is_confirmed)
+    }
+
+    fn commit_if_uploaded(&mut self, now_ms: u64) -> Vec<Action> {
+        let Some(Ordered { draft, is_final, .. }) = &self.ordered else { return Vec::new() };
+        let has_new_checkpoint = draft.need == Need::Checkpoint;
+        let has_resumed = self.gang.reports.values().any(|report| report.has_resumed);
+        if (has_new_checkpoint || draft.replaces_weights) && self.must_resume && !has_resumed {
+            return self.refuse(why_not_resumed(&self.given));
+        }
+        let mut uploads = BTreeMap::new();
+        for (rank, report) in &self.gang.reports {
+            match answer_to(self.serial, report).map(|answer| &answer.upload) {
+                Some(Upload::Done(files)) => drop(uploads.insert(*rank, files)),
+                Some(Upload::Failed(why)) => return vec![self.not_committed(now_ms, &why.clone())],
+                Some(Upload::Running) | None => {}
             }
         }
-    }
-
-    fn why_not_resumed(&self) -> String {
-        let newest = paths::shown(self.given.newest.as_deref().unwrap_or_default());
-        format!(
-            "the program has saved without reading the restored checkpoint {newest}, so it began \
-             again from zero; give it the arguments that make it resume, as in \
-             --resume-args=\"--resume {{checkpoint}}\""
-        )
-    }
-}
-
-/// Returns when the first program was interrupted, and its rank.
-fn first_interruption(reports: &[&Report]) -> Option<(i64, u32)> {
-    let time_and_rank = |(rank, report): (u32, &&Report)| match report.program {
-        Program::Interrupted(at_ns) => Some((at_ns, rank)),
-        Program::Running | Program::Succeeded => None,
-    };
-    (0..).zip(reports).filter_map(time_and_rank).min()
-}
-
-/// The other programs go on for a while after one has failed. They are quiet because they wait.
-fn forget_quiet_after(at_ns: i64, quiet_ms: u64, listings: &mut [Listing]) {
-    let quiet_ns = i64::try_from(quiet_ms.saturating_mul(1_000_000)).unwrap_or(i64::MAX);
-    for written in listings.iter_mut().flat_map(|listing| listing.written.values_mut()) {
-        written.signs.is_quiet &= written.entry.modified_ns.saturating_add(quiet_ns) <= at_ns;
-    }
-}
-
-/// Returns the entries of the snapshot when all members have uploaded their files.
-fn completed(draft: &Draft, answers: &[&Answer]) -> Upload {
-    let mut entries = draft.manifest.entries.clone();
-    let mut is_running = false;
-    for answer in answers {
-        match &answer.upload {
-            Upload::Running => is_running = true,
-            Upload::Failed(why) => return Upload::Failed(why.clone()),
-            Upload::Done(files) => entries.extend(files.clone()),
+        if uploads.len() < self.gang.reports.len() {
+            return Vec::new();
         }
-    }
-    if is_running { Upload::Running } else { Upload::Done(entries) }
-}
-
-/// Returns what may differ from a run on shared storage.
-fn notes(draft: &Draft, reports: &[&Report]) -> Vec<Action> {
-    let mut notes = Vec::new();
-    if draft.conflict.is_some() {
-        let text = "several machines write the same file; only the one of the lowest rank is kept";
-        notes.push(Action::Note(text.to_owned()));
-    }
-    let has_several_disks = reports.iter().any(|report| report.storage != reports[0].storage);
-    if draft.names_best && has_several_disks {
-        let text = "only the first machine has the weights of the best checkpoint; with \
-                    load_best_model_at_end, the saved model is right, but a final evaluation on \
-                    several machines is wrong";
-        notes.push(Action::Note(text.to_owned()));
-    }
-    notes
-}
-
-/// Members that share storage list the same files, so only the first one's listing counts. But on a
-/// network file system, only the writer's machine sees that a file is open.
-fn distinct_listings<'a>(
-    reports: &[&Report],
-    listings: impl Iterator<Item = &'a Listing>,
-) -> Vec<Listing> {
-    let mut distinct: Vec<Listing> = Vec::new();
-    for (report, listing) in reports.iter().zip(listings) {
-        let first = reports.iter().position(|other| other.storage == report.storage);
-        let Some(shared) = first.and_then(|first| distinct.get_mut(first)) else {
-            distinct.push(listing.clone());
-            continue;
+        let find = |rank: u32, path: &str| uploads.get(&rank)?.get(path);
+        let manifest = self.basis(*is_final).complete(draft, &find);
+        let is_change = |it: &Manifest| {
+            draft.need != Need::Backlog || it.chunk_ids() != self.stored.chunk_ids()
         };
-        for (path, written) in listing.written.iter().filter(|(_, it)| it.signs.is_open) {
-            shared.written.insert(path.clone(), written.clone());
-        }
-        distinct.push(Listing::default());
+        let Some(manifest) = manifest.filter(is_change) else {
+            self.abandon_order();
+            self.paused_until_ms = now_ms + if has_new_checkpoint { 0 } else { RETRY_PAUSE_MS };
+            return Vec::new();
+        };
+        let is_final = *is_final && draft.hazards.refusal.is_none();
+        let commit = Action::Commit(Commit { manifest, has_new_checkpoint, is_final });
+        draft.hazards.notes.iter().cloned().map(Action::Note).chain([commit]).collect()
     }
-    distinct
+}
+
+const OVERWRITTEN: &str = "the program overwrites or deletes them before they are copied";
+
+fn answer_to(serial: u64, report: &Report) -> Option<&Answer> {
+    report.answer.as_ref().filter(|answer| answer.serial == serial)
+}
+
+fn why_not_resumed(given: &Manifest) -> String {
+    let newest = paths::shown(given.newest.as_deref().unwrap_or_default());
+    format!(
+        "the program has saved without reading the restored checkpoint {newest}, so it began again \
+         from zero; give it the arguments that make it resume, as in --resume-args=\"--resume \
+         {{checkpoint}}\""
+    )
 }

@@ -1,42 +1,51 @@
-//! Chooses the content of the next snapshot.
+//! Plans the next snapshot.
+//!
+//! It has what is stored and still exists, and the newest complete save of each series. Older saves
+//! and large logs are a backlog. They are stored when no newer save waits.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftgrid_base::mutant;
+
+use super::choice::{choose, newest_of_each_series};
 use super::format::Format;
-use super::listing::{Entry, Kind, Listing};
+use super::hazards::{self, Hazards};
+use super::incomplete::Incomplete;
+use super::judgement::{Judged, Judgement};
+use super::listing::{Kind, Listings};
 use super::manifest::{Manifest, Stored};
-use super::merge::{Merged, Version, merge};
+use super::merge::{Merged, merge};
 use super::messages::Wanted;
-use super::partition::{Save, partition};
-use super::paths;
+use super::part::{self, Part, Uploads};
+use super::partition::{File, Place, is_data, partition};
 use super::rules::Rules;
-use super::verdict::{Incomplete, verdict};
-use crate::limits::POINTER_BYTES_MAX;
+use super::version::Version;
+use super::{names, paths};
+use crate::limits::{BACKLOG_BYTES, POINTER_BYTES_MAX};
 
-/// The files of a save, without logs and the like.
-type Data = BTreeMap<String, Entry>;
+/// Why a draft is worth storing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Need {
+    #[default]
+    None,
+    Backlog,
+    /// It has new files beside the same checkpoint.
+    News,
+    Checkpoint,
+}
 
-/// A planned snapshot. Its new files still have to be uploaded.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Draft {
-    /// Has what needs no upload. For a wanted file that may be skipped, it has the older version.
-    pub(super) manifest: Manifest,
-    /// The files to upload, by the member that has them.
-    pub(super) wanted: BTreeMap<u32, Vec<Wanted>>,
-    /// The complete saves with new files, by their tops. They must not change during the copy.
-    new_saves: BTreeMap<Option<String>, Data>,
-    /// One of these saves is a checkpoint.
-    pub(super) has_new_checkpoint: bool,
-    /// One of them overwrites weights that the newest snapshot has.
+    /// What the snapshot has even without any part.
+    base: BTreeMap<String, Stored>,
+    parts: Vec<Part>,
+    pub(super) need: Need,
+    /// It overwrites weights that the newest snapshot has.
     pub(super) replaces_weights: bool,
-    /// It is worth storing now.
-    pub(super) is_due: bool,
-    /// Why the newest checkpoint is left out.
-    pub(super) obstacle: Option<Incomplete>,
-    /// A new checkpoint of a `Trainer` names a best one.
-    pub(super) names_best: bool,
-    pub(super) deleted: BTreeMap<String, i64>,
-    pub(super) conflict: Option<String>,
+    pub(super) hazards: Hazards,
+    /// As in `Plan`.
+    pub(super) remnants: BTreeMap<u32, BTreeSet<String>>,
 }
 
 /// The snapshots that a draft builds on, and the job's rules.
@@ -44,295 +53,378 @@ pub(super) struct Basis<'a> {
     pub(super) given: &'a Manifest,
     pub(super) stored: &'a Manifest,
     pub(super) rules: &'a Rules,
-}
-
-/// A save with its verdict.
-struct Judged<'a> {
-    save: Save<'a>,
-    data: Vec<(&'a str, &'a Version)>,
-    is_new: bool,
-    verdict: Result<(), Incomplete>,
-}
-
-impl Judged<'_> {
-    fn modified_ns(&self) -> Option<i64> {
-        self.data.iter().map(|(_, version)| version.entry.modified_ns).max()
-    }
-
-    fn is_new_and_complete(&self) -> bool {
-        self.is_new && self.verdict.is_ok()
-    }
-
-    fn weights(&self) -> impl Iterator<Item = &Version> {
-        let weights = self.data.iter().filter(|(path, _)| paths::has_weights(path));
-        weights.map(|(_, version)| *version)
-    }
-
-    fn is_byproduct(&self) -> bool {
-        let mut weights = self.data.iter().filter(|(path, _)| paths::has_weights(path));
-        match self.save.top {
-            Some(top) => paths::is_byproduct(top),
-            None => weights.all(|(path, _)| paths::is_byproduct(path)),
-        }
-    }
-
-    /// A file with the program's settings beside an old model is no progress.
-    fn is_progress(&self) -> bool {
-        let has_only_old_weights =
-            self.weights().next().is_some() && self.weights().all(|version| !version.is_new);
-        self.is_new_and_complete() && !has_only_old_weights
-    }
-
-    fn replaces_weights(&self) -> bool {
-        self.verdict.is_ok() && self.weights().any(|version| version.is_new && version.is_known)
-    }
-
-    /// Whether its new files are so small that they can only name a checkpoint.
-    fn has_only_pointers(&self) -> bool {
-        let is_small = |version: &Version| version.entry.file_bytes() <= Some(POINTER_BYTES_MAX);
-        self.data.iter().all(|(_, version)| !version.is_new || is_small(version))
-    }
+    /// All programs have succeeded, so everything is stored.
+    pub(super) is_final: bool,
 }
 
 impl Basis<'_> {
-    /// If `is_final`, all programs have succeeded, so every save is complete.
-    pub(super) fn draft(&self, listings: &[Listing], is_final: bool) -> Draft {
-        let Merged { versions, deleted, conflict } = merge(self.given, self.stored, listings);
-        let judge = |save| self.judge(save, is_final);
-        let all: Vec<Judged<'_>> =
-            partition(&versions, self.rules).into_iter().map(judge).collect();
-        let checkpoints = self.checkpoints(&all);
-        let mut draft = Draft { deleted, conflict, ..Draft::default() };
-        draft.manifest.root.clone_from(&self.given.root);
-        draft.manifest.ranks = self.rules.writers();
-        let series_with_data = series_with_data(&all);
-        for judged in &all {
-            // A checkpoint that has only just begun has no data yet.
-            let series = judged.save.top.map(paths::series);
-            let is_young = judged.data.is_empty() && series_with_data.contains(&series);
-            if is_final || !is_young || judged.save.top.is_none() {
-                self.take(judged, &mut draft);
+    fn merge(&self, listings: &Listings) -> Merged {
+        let mut merged = merge(self.given, self.stored, listings);
+        if !self.is_final {
+            merged.remove_staged(self.stored);
+        }
+        merged
+    }
+
+    pub(super) fn draft(&self, listings: &Listings) -> Draft {
+        let Merged { versions, remnants, .. } = self.merge(listings);
+        let judgement = Judgement::new(&versions, self.given, listings, self.rules, self.is_final);
+        let mut builder = Builder::new(self, &judgement);
+        judgement.saves.iter().for_each(|judged| builder.add(judged));
+        let hazards = hazards::find(&judgement, listings, self.is_final);
+        Draft { remnants, hazards, ..builder.finish() }
+    }
+
+    /// Returns a snapshot with all complete saves, but without the chunks of the unstored ones.
+    pub(super) fn all_complete(&self, listings: &Listings) -> Manifest {
+        let versions = self.merge(listings).versions;
+        let judgement = Judgement::new(&versions, self.given, listings, self.rules, self.is_final);
+        let mut builder = Builder::new(self, &judgement);
+        judgement.saves.iter().for_each(|judged| builder.add(judged));
+        let Builder { mut draft, older, .. } = builder;
+        draft.parts.extend(older.into_iter().map(|(_, part)| part));
+        self.planned(&draft)
+    }
+
+    /// Drops the parts that have changed in listings from after the copy. Returns false if the
+    /// snapshot needs one of them.
+    pub(super) fn confirm(&self, draft: &mut Draft, listings: &Listings) -> bool {
+        let versions = self.merge(listings).versions;
+        let judgement = Judgement::new(&versions, self.given, listings, self.rules, self.is_final);
+        let complete = judgement.saves.iter().filter(|judged| judged.verdict.is_ok());
+        let now = BTreeMap::from_iter(complete.map(|judged| (&judged.save.place, &judged.save)));
+        let is_unchanged = |part: &Part| {
+            part.save.as_ref().is_none_or(|(place, fingerprint)| {
+                now.get(place).is_some_and(|save| part::fingerprint(save) == *fingerprint)
+            })
+        };
+        let is_confirmed = draft.parts.iter().all(|part| !part.is_required || is_unchanged(part));
+        draft.parts.retain(is_unchanged);
+        is_confirmed
+    }
+
+    /// Returns the snapshot, or `None` if it lacks a part that it needs.
+    pub(super) fn complete(&self, draft: &Draft, uploads: Uploads<'_>) -> Option<Manifest> {
+        let mut entries = draft.base.clone();
+        for part in &draft.parts {
+            match part.uploaded(uploads) {
+                Some(files) => part.apply(files, &mut entries),
+                None if part.is_required => return None,
+                None => {}
             }
         }
-        draft.add_folders(&versions);
-        draft.manifest.newest = self.newest(&checkpoints);
-        draft.has_new_checkpoint = checkpoints.iter().any(|it| it.is_progress());
-        draft.replaces_weights = all.iter().any(Judged::replaces_weights);
-        draft.obstacle = self.obstacle(&all, &checkpoints);
-        draft.is_due = match is_final {
-            true => !draft.is_empty(),
-            false => {
-                let has_checkpoint = draft.manifest.newest.is_some();
-                has_checkpoint && self.has_news(&all) && !may_point_ahead(&all, &checkpoints)
-            }
+        Some(self.manifest(entries))
+    }
+
+    /// Returns the snapshot with all parts of the draft, but without their chunks.
+    pub(super) fn planned(&self, draft: &Draft) -> Manifest {
+        let mut entries = draft.base.clone();
+        draft.parts.iter().for_each(|part| part.apply(part.planned(), &mut entries));
+        self.manifest(entries)
+    }
+
+    fn manifest(&self, mut entries: BTreeMap<String, Stored>) -> Manifest {
+        part::add_folders(&mut entries);
+        let mut manifest = Manifest {
+            root: self.given.root.clone(),
+            ranks: self.rules.writers(),
+            storage: self.given.storage.clone(),
+            newest: self.stored.newest.clone(),
+            entries,
         };
-        draft
-    }
-
-    /// Whether the saves of `draft` have the same files in listings from after the copy.
-    pub(super) fn is_unchanged(&self, draft: &Draft, listings: &[Listing]) -> bool {
-        let merged = merge(self.given, self.stored, listings);
-        let mut now = BTreeMap::new();
-        for save in partition(&merged.versions, self.rules) {
-            let data = save.data(self.rules);
-            if !data.iter().any(|(_, version)| version.signs.is_open) {
-                now.insert(save.top.map(str::to_owned), entries(&data));
-            }
-        }
-        draft.new_saves.iter().all(|(top, data)| now.get(top) == Some(data))
-    }
-
-    fn judge<'a>(&self, save: Save<'a>, is_final: bool) -> Judged<'a> {
-        let data = save.data(self.rules);
-        let is_new = data.iter().any(|(_, version)| version.is_new);
-        let verdict = if is_new && !is_final { verdict(&save, self.rules) } else { Ok(()) };
-        Judged { save, data, is_new, verdict }
-    }
-
-    /// Returns the saves from which the program can resume. Those with weights come before others,
-    /// such as samples, and a training state before a best model. Then the loose files count only
-    /// if there is nothing else.
-    fn checkpoints<'a>(&self, all: &'a [Judged<'a>]) -> Vec<&'a Judged<'a>> {
-        let with_data = || all.iter().filter(|it| !it.data.is_empty());
-        if self.rules.has_pattern() {
-            let is_chosen = |top: &str| self.rules.matches_pattern(top);
-            return with_data().filter(|it| it.save.top.is_some_and(is_chosen)).collect();
-        }
-        let rank = |it: &Judged<'_>| {
-            let is_known = it.save.format != Format::Unknown;
-            let has_weights = is_known || it.weights().next().is_some();
-            (has_weights, !it.is_byproduct(), it.save.top.is_some())
-        };
-        let best = with_data().map(rank).max();
-        with_data().filter(|it| Some(rank(it)) == best).collect()
-    }
-
-    /// Returns why a save must wait for the loose files. One of an unknown format may need them,
-    /// for example if they have one optimizer for all epochs.
-    fn wait_for_loose_files(&self, judged: &Judged<'_>, all: &[Judged<'_>]) -> Option<Incomplete> {
-        let is_explicit = self.rules.has_pattern() || self.rules.marker().is_some();
-        if is_explicit || judged.save.format != Format::Unknown {
-            return None;
-        }
-        let loose = all.last().filter(|loose| !loose.has_only_pointers())?;
-        loose.verdict.clone().err()
-    }
-
-    fn has_news(&self, all: &[Judged<'_>]) -> bool {
-        let mut complete = all.iter().filter(|it| it.is_new_and_complete());
-        complete.any(|it| self.wait_for_loose_files(it, all).is_none())
-    }
-
-    fn obstacle(&self, all: &[Judged<'_>], checkpoints: &[&Judged<'_>]) -> Option<Incomplete> {
-        let Some(newest) = checkpoints.iter().max_by_key(|it| it.modified_ns()) else {
-            return all.iter().any(|it| it.is_new).then_some(Incomplete::NoMatch);
-        };
-        let own_reason = newest.verdict.clone().err();
-        own_reason.or_else(|| self.wait_for_loose_files(newest, all).filter(|_| newest.is_new))
-    }
-
-    /// Returns the path that `{checkpoint}` means: a folder, or the newest of the loose files.
-    fn newest(&self, checkpoints: &[&Judged<'_>]) -> Option<String> {
-        let mut candidates: Vec<(i64, &str)> = Vec::new();
-        for judged in checkpoints.iter().filter(|it| it.verdict.is_ok()) {
-            match judged.save.top {
-                Some(top) => candidates.extend(judged.modified_ns().map(|at_ns| (at_ns, top))),
-                None => candidates.extend(newest_loose_file(&judged.data)),
-            }
-        }
-        // The snapshot keeps the older version of a checkpoint that is being overwritten.
-        if let Some(old) = self.stored.newest.as_deref()
-            && checkpoints
-                .iter()
-                .any(|it| it.verdict.is_err() && it.save.versions.contains_key(old))
-        {
-            let files = paths::tree(&self.stored.entries, old);
-            let at_ns = files.map(|(_, stored)| stored.entry.modified_ns).max();
-            candidates.extend(at_ns.map(|at_ns| (at_ns, old)));
-        }
-        // Files can have equal times. Then `step-10` is newer than `step-9`.
-        let newest = candidates.into_iter().max_by_key(|(at_ns, path)| (*at_ns, path.len(), *path));
-        newest.map(|(_, path)| path.to_owned())
-    }
-
-    fn take(&self, judged: &Judged<'_>, draft: &mut Draft) {
-        if let (Some(top), Err(_)) = (judged.save.top, &judged.verdict) {
-            let older = paths::tree(&self.stored.entries, top);
-            draft.manifest.entries.extend(older.map(|(path, old)| (path.clone(), old.clone())));
-            return;
-        }
-        if judged.is_new_and_complete() {
-            draft.new_saves.insert(judged.save.top.map(str::to_owned), entries(&judged.data));
-            draft.names_best |= judged.data.iter().any(|(_, version)| version.signs.names_best);
-        }
-        let data: BTreeSet<&str> = judged.data.iter().map(|(path, _)| *path).collect();
-        let has_only_pointers = judged.has_only_pointers();
-        for (path, version) in &judged.save.versions {
-            let is_data = data.contains(path);
-            let is_required = is_data && judged.verdict.is_ok();
-            let is_pointer = has_only_pointers && !version.signs.is_open;
-            if is_required || !is_data || is_pointer {
-                self.take_version(path, version, is_required, draft);
-            } else if let Some(older) = self.stored.entries.get(*path) {
-                draft.manifest.entries.insert((*path).to_owned(), older.clone());
-            }
-        }
-    }
-
-    fn take_version(&self, path: &str, version: &Version, is_required: bool, draft: &mut Draft) {
-        let entries = &mut draft.manifest.entries;
-        let Some(holder) = version.holder else {
-            entries.extend(self.given.entries.get(path).map(|old| (path.to_owned(), old.clone())));
-            return;
-        };
-        let Some(bytes) = version.entry.file_bytes() else {
-            let stored = Stored { entry: version.entry.clone(), chunks: Vec::new() };
-            entries.insert(path.to_owned(), stored);
-            return;
-        };
-        let older = self.stored.entries.get(path).filter(|old| old.entry.kind != Kind::Folder);
-        entries.extend(older.map(|old| (path.to_owned(), old.clone())));
-        if older.is_none_or(|old| old.entry != version.entry) {
-            let wanted = Wanted { path: path.to_owned(), bytes, is_required };
-            draft.wanted.entry(holder).or_default().push(wanted);
-        }
+        manifest.newest = choose(&manifest, self.rules).newest;
+        manifest
     }
 }
 
 impl Draft {
-    /// A single file has no folder, and enters the manifest only after its upload.
-    fn is_empty(&self) -> bool {
-        self.manifest.entries.is_empty() && self.wanted.is_empty()
+    /// Returns the files to upload, by rank. A moved file may be in two parts.
+    pub(super) fn wanted(&self) -> BTreeMap<u32, Vec<Wanted>> {
+        let mut wanted = BTreeMap::<u32, Vec<Wanted>>::new();
+        let mut known = BTreeSet::new();
+        let (required, others): (Vec<_>, Vec<_>) = self.parts.iter().partition(|it| it.is_required);
+        for (rank, file) in required.into_iter().chain(others).flat_map(Part::wanted) {
+            if known.insert((rank, file.path.clone())) {
+                wanted.entry(rank).or_default().push(file);
+            }
+        }
+        wanted
     }
 
-    /// Adds the folders that lead to its files, if a deletion or an incomplete save has left any
-    /// out.
-    fn add_folders(&mut self, versions: &BTreeMap<String, Version>) {
-        let wanted = self.wanted.values().flatten().map(|wanted| &wanted.path);
-        let all = self.manifest.entries.keys().chain(wanted);
-        let needed: BTreeSet<String> =
-            all.flat_map(|path| paths::ancestors(path)).map(str::to_owned).collect();
-        for path in needed {
-            let plain = Entry { kind: Kind::Folder, mode: 0o755, modified_ns: 0, changed_ns: 0 };
-            let found = versions.get(&path).filter(|version| version.entry.kind == Kind::Folder);
-            let entry = found.map_or(plain, |version| version.entry.clone());
-            let folder = Stored { entry, chunks: Vec::new() };
-            let kept = self.manifest.entries.entry(path).or_insert_with(|| folder.clone());
-            if kept.entry.kind != Kind::Folder {
-                *kept = folder;
+    /// Whether both upload the same saves.
+    pub(super) fn has_same_saves(&self, other: &Self) -> bool {
+        let saves =
+            |it: &Self| Vec::from_iter(it.parts.iter().filter_map(|part| part.save.clone()));
+        saves(self) == saves(other)
+    }
+}
+
+struct Builder<'a> {
+    basis: &'a Basis<'a>,
+    judgement: &'a Judgement<'a>,
+    /// The saves that don't wait in the backlog, by the paths of their candidates.
+    current: BTreeSet<&'a str>,
+    /// The names of the checkpoints that others name: as the best one, or in a link.
+    named: BTreeSet<&'a str>,
+    stored_loose: OnceCell<BTreeMap<Place, Vec<String>>>,
+    draft: Draft,
+    has_news: bool,
+    /// Older saves, with the stamps that order them.
+    older: Vec<(u64, Part)>,
+    /// With whether each has doubled since it was stored.
+    logs: Vec<(bool, Part)>,
+}
+
+impl<'a> Builder<'a> {
+    fn new(basis: &'a Basis<'a>, judgement: &'a Judgement<'a>) -> Self {
+        let complete = || judgement.saves.iter().filter(|judged| judged.verdict.is_ok());
+        let newest = newest_of_each_series(complete().filter_map(|it| it.candidate.as_ref()));
+        let current = BTreeSet::from_iter(newest.into_iter().map(|it| it.path.as_str()));
+        let is_current = |it: &&Judged<'_>| {
+            it.candidate.as_ref().is_none_or(|it| current.contains(it.path.as_str()))
+                || it.save.place == Place::Rest
+        };
+        let files = judgement.saves.iter().filter(is_current).flat_map(|it| &it.save.versions);
+        let named = files.filter_map(|(_, version)| match &version.entry().kind {
+            Kind::Link { target } => Some(paths::name(target.trim_end_matches('/'))),
+            Kind::File { .. } | Kind::Folder => version.signs.best.as_deref(),
+        });
+        let named = named.collect();
+        let draft = Draft::default();
+        Self {
+            basis,
+            judgement,
+            current,
+            named,
+            stored_loose: OnceCell::new(),
+            draft,
+            has_news: false,
+            older: vec![],
+            logs: vec![],
+        }
+    }
+
+    fn add(&mut self, judged: &Judged<'a>) {
+        let save = &judged.save;
+        let is_whole = judged.verdict.is_ok() && judged.is_unstored();
+        if save.top().is_some() && judged.candidate.is_none() && self.is_young(judged) {
+            return;
+        }
+        let older = if judged.is_unstored() { self.keep_older(judged) } else { Vec::new() };
+        if is_whole {
+            self.add_save(judged, older);
+        }
+        for file @ (_, version) in save.versions.iter().copied() {
+            let is_data = is_data(file, self.basis.rules);
+            let is_single = !judged.is_unstored() || (save.place == Place::Rest && !is_data);
+            let is_log = version.signs.is_growing;
+            if is_log && !version.is_unstored {
+                self.add_file(file, false);
+            } else if is_log && (save.top().is_none() || judged.verdict.is_ok()) {
+                self.add_log(file);
+            } else if is_single || (save.place == Place::Rest && self.stands_alone(judged, file)) {
+                self.add_file(file, is_data);
             }
         }
     }
+
+    /// A checkpoint that has only just begun has no data yet, unlike its siblings.
+    fn is_young(&self, judged: &Judged<'_>) -> bool {
+        let series = judged.save.top().map(names::series);
+        let mut siblings = self.judgement.saves.iter().filter_map(|it| it.candidate.as_ref());
+        !self.basis.is_final && siblings.any(|it| Some(&it.series) == series.as_ref())
+    }
+
+    /// The snapshot keeps the old version of a save until it has the new one. Returns its paths.
+    fn keep_older(&mut self, judged: &Judged<'_>) -> Vec<String> {
+        let stored = self.basis.stored;
+        let older = match judged.save.top() {
+            _ if self.basis.is_final => Vec::new(),
+            Some(top) => paths::tree(&stored.entries, top).map(|(it, _)| it.clone()).collect(),
+            None => {
+                let loose = self.stored_loose.get_or_init(|| loose_data(stored, self.basis.rules));
+                loose.get(&judged.save.place).cloned().unwrap_or_default()
+            }
+        };
+        self.draft
+            .base
+            .extend(older.iter().map(|path| (path.clone(), stored.entries[path].clone())));
+        older
+    }
+
+    fn add_save(&mut self, judged: &Judged<'_>, replaces: Vec<String>) {
+        let Some(candidate) = &judged.candidate else { return };
+        let is_ours = judged.is_new() || self.basis.rules.is_private || self.basis.is_final;
+        if !is_ours && !self.judgement.is_checkpoint(judged) {
+            return;
+        }
+        let is_named =
+            judged.save.versions.iter().any(|(it, _)| self.named.contains(paths::name(it)));
+        let is_current = match judged.is_new() {
+            true => self.current.contains(candidate.path.as_str()),
+            false => self.basis.rules.is_private,
+        };
+        if !(self.basis.is_final || is_current || is_named || mutant::on("folder_all_saves_wanted"))
+        {
+            let born = judged.save.data.iter().map(|(_, version)| version.stored.born).max();
+            self.older
+                .push((born.unwrap_or_default(), Part::of_save(&judged.save, replaces, false)));
+            return;
+        }
+        let is_required = self.basis.is_final
+            || is_named
+            || self.judgement.is_checkpoint(judged)
+            || judged.save.weights().next().is_some();
+        self.has_news |= judged.is_new();
+        self.draft.replaces_weights |= judged.replaces_weights();
+        self.draft.parts.push(Part::of_save(&judged.save, replaces, is_required));
+    }
+
+    /// Whether a loose file can be stored although the others beside it can't.
+    fn stands_alone(&self, rest: &Judged<'_>, (_, version): File<'_>) -> bool {
+        let is_small = version.entry().file_bytes() <= Some(POINTER_BYTES_MAX);
+        let is_settled =
+            is_small || version.is_quiet() || self.judgement.is_before_checkpoint(version);
+        let is_settled = is_settled && !version.signs.is_inherited;
+        let is_free = !self.judgement.is_checkpoint(rest)
+            && !rest.verdict.as_ref().is_err_and(Incomplete::is_evidence);
+        let came_with_code = version.signs.is_inherited && self.basis.rules.is_private;
+        rest.verdict.is_err()
+            && !version.signs.is_open
+            && (came_with_code || (is_free && is_settled))
+    }
+
+    fn add_file(&mut self, file @ (path, version): File<'_>, is_data: bool) {
+        if !version.is_unstored || version.entry().file_bytes().is_none() {
+            return part::insert(&mut self.draft.base, path, version.stored.clone());
+        }
+        self.keep_older_file(file);
+        // A pointer such as `latest` must name a checkpoint of the same snapshot.
+        let is_pointer = is_data && names::names_state(path) && version.is_new();
+        self.draft.parts.push(Part::of_file(file, is_pointer || self.basis.is_final));
+    }
+
+    fn keep_older_file(&mut self, (path, version): File<'_>) -> u64 {
+        let known = self.basis.stored.entries.get(path).into_iter().flat_map(Stored::all);
+        let mut own = known.filter(|old| old.writer == version.writer());
+        let Some(old) = own.find(|old| old.entry.file_bytes().is_some()) else { return 0 };
+        part::insert(&mut self.draft.base, path, old.without_variants());
+        old.entry.file_bytes().unwrap_or_default()
+    }
+
+    fn add_log(&mut self, file: File<'_>) {
+        let stored_bytes = self.keep_older_file(file);
+        let part = Part::of_file(file, false);
+        self.logs.push((stored_bytes <= part.bytes() / 2 && part.bytes() > BACKLOG_BYTES, part));
+    }
+
+    fn finish(mut self) -> Draft {
+        let need = self.need();
+        let takes_all = self.basis.is_final || mutant::on("folder_logs_delay");
+        let mut older = std::mem::take(&mut self.older);
+        older.sort_by_key(|(born, _)| std::cmp::Reverse(*born));
+        let mut older = Vec::from_iter(older.into_iter().map(|(_, part)| part));
+        self.logs.sort_by_key(|(_, part)| part.bytes());
+        let (doubled, others): (Vec<_>, Vec<_>) = self.logs.drain(..).partition(|(it, _)| *it);
+        let logs = others.into_iter().map(|(_, part)| part);
+        let mut doubled = Vec::from_iter(doubled.into_iter().map(|(_, part)| part));
+        let budget = if takes_all { u64::MAX } else { BACKLOG_BYTES };
+        let parts = &mut self.draft.parts;
+        parts.extend(within(budget, logs.chain(doubled.clone().into_iter().filter(|_| takes_all))));
+        self.draft.need = need.unwrap_or_default();
+        if need == Some(Need::None) && !(older.is_empty() && doubled.is_empty()) {
+            // One at a time, so that a new checkpoint interrupts little.
+            self.draft.need = Need::Backlog;
+            parts.push(if older.is_empty() { doubled.remove(0) } else { older.remove(0) });
+        }
+        parts.extend(within(budget, older.into_iter()));
+        self.draft
+    }
+
+    /// Returns `None` if no snapshot may be made now.
+    fn need(&self) -> Option<Need> {
+        let planned = self.basis.planned(&self.draft);
+        let complete = self.judgement.checkpoints().filter(|it| it.verdict.is_ok());
+        let is_newest =
+            |it: &Judged<'_>| it.candidate.as_ref().map(|it| &it.path) == planned.newest.as_ref();
+        let newest = Judgement::newest(complete);
+        let is_progress = newest.is_some_and(|it| is_newest(it) && it.is_progress());
+        if self.basis.is_final {
+            let need = if is_progress { Need::Checkpoint } else { Need::News };
+            return (!planned.entries.is_empty()).then_some(need);
+        }
+        let ahead = Vec::from_iter(
+            self.judgement
+                .checkpoints()
+                .filter(|it| it.is_pending() && newest.is_none_or(|newest| is_after(it, newest))),
+        );
+        if let Some(newest) = newest.filter(|_| is_progress) {
+            let is_held = self.may_point_ahead(&ahead) || self.needs_loose_files(newest, &ahead);
+            return (!is_held).then_some(Need::Checkpoint);
+        }
+        let keeps_newest = newest.is_some() && planned.newest == self.basis.stored.newest;
+        (keeps_newest && ahead.is_empty()).then_some(if self.has_news {
+            Need::News
+        } else {
+            Need::None
+        })
+    }
+
+    fn loose_files(&self) -> impl Iterator<Item = File<'a>> {
+        let rest = self.judgement.saves.last().filter(|it| it.save.place == Place::Rest);
+        rest.into_iter().flat_map(|rest| rest.save.versions.iter().copied())
+    }
+
+    /// Whether a loose file or link such as `latest` may name a checkpoint that isn't complete yet.
+    fn may_point_ahead(&self, ahead: &[&Judged<'_>]) -> bool {
+        let is_pointer = |(path, version): &File<'_>| match version.entry().kind {
+            Kind::File { bytes } => bytes <= POINTER_BYTES_MAX && !names::is_side_file(path),
+            Kind::Link { .. } => true,
+            Kind::Folder => false,
+        };
+        let named = ahead.iter().filter(|it| it.save.place != Place::Rest);
+        let begun =
+            Vec::from_iter(named.flat_map(|it| &it.save.data).filter(|(_, it)| it.is_new()));
+        let follows = |pointer: &Version| begun.iter().any(|(_, version)| pointer.follows(version));
+        self.loose_files()
+            .filter(is_pointer)
+            .any(|(_, it)| it.is_new() && !it.signs.is_open && follows(it))
+    }
+
+    /// A checkpoint of an unknown format may need loose files, such as a common optimizer.
+    /// They must be from the same save.
+    fn needs_loose_files(&self, newest: &Judged<'_>, ahead: &[&Judged<'_>]) -> bool {
+        let rules = self.basis.rules;
+        let is_explicit = rules.has_pattern() || rules.marker().is_some();
+        if is_explicit || newest.save.format != Format::Unknown || newest.save.place == Place::Rest
+        {
+            return false;
+        }
+        let is_large =
+            |it: &Version| it.signs.is_open || it.entry().file_bytes() > Some(POINTER_BYTES_MAX);
+        let mut large =
+            self.loose_files().filter(|it| is_data(*it, rules) && it.1.is_new() && is_large(it.1));
+        large.any(|(_, version)| !version.is_quiet() || !ahead.is_empty())
+    }
 }
 
-/// Returns the newest checkpoint of an idle folder. Its format must prove that it is complete, and
-/// the snapshot `given` must not have a newer one.
-pub fn newest_complete(listing: Listing, given: &Manifest, rules: &Rules) -> Option<String> {
-    let nothing = Manifest::default();
-    let basis = Basis { given: &nothing, stored: &nothing, rules };
-    let newest = basis.draft(std::slice::from_ref(&listing), false).manifest.newest?;
-    let all = paths::tree(&listing.written, &newest).map(|(_, written)| &written.entry);
-    let files = all.filter(|entry| entry.file_bytes().is_some());
-    let is_up_to_date = files.map(|entry| entry.modified_ns).max() >= given.newest_ns();
-    is_up_to_date.then_some(newest)
+/// Returns the paths of the loose data in a snapshot.
+fn loose_data(stored: &Manifest, rules: &Rules) -> BTreeMap<Place, Vec<String>> {
+    let versions = merge(stored, stored, &Listings::new()).versions;
+    let loose = partition(&versions, rules).into_iter().filter(|save| save.top().is_none());
+    loose
+        .map(|it| (it.place, it.data.iter().map(|(path, _)| (*path).to_owned()).collect()))
+        .collect()
 }
 
-/// Whether a loose file or link such as `latest` may name a checkpoint that isn't complete yet.
-fn may_point_ahead(all: &[Judged<'_>], checkpoints: &[&Judged<'_>]) -> bool {
-    let named = || checkpoints.iter().filter(|it| it.save.top.is_some());
-    let complete_ns =
-        named().filter(|it| it.verdict.is_ok()).filter_map(|it| it.modified_ns()).max();
-    let ahead = named().filter(|it| it.verdict.is_err() && it.modified_ns() > complete_ns);
-    let begun = ahead.flat_map(|it| &it.data).filter(|(_, version)| version.is_new);
-    let Some(begun_ns) = begun.map(|(_, version)| version.entry.modified_ns).min() else {
-        return false;
-    };
-    let is_pointer = |path: &str, version: &Version| match version.entry.kind {
-        Kind::File { bytes } => bytes <= POINTER_BYTES_MAX && !paths::is_side_file(path),
-        Kind::Link { .. } => true,
-        Kind::Folder => false,
-    };
-    let mut loose = all.last().into_iter().flat_map(|loose| &loose.save.versions);
-    loose.any(|(path, version)| {
-        is_pointer(path, version) && !version.signs.is_open && version.entry.modified_ns > begun_ns
+fn is_after(save: &Judged<'_>, other: &Judged<'_>) -> bool {
+    let candidates = save.candidate.as_ref().zip(other.candidate.as_ref());
+    candidates.is_some_and(|(own, other)| own.compare(other).is_gt())
+}
+
+/// Returns the first parts that have at most so many bytes together.
+fn within(mut budget: u64, parts: impl Iterator<Item = Part>) -> impl Iterator<Item = Part> {
+    parts.take_while(move |part| {
+        budget.checked_sub(part.bytes()).map(|rest| budget = rest).is_some()
     })
-}
-
-fn entries(data: &[(&str, &Version)]) -> Data {
-    data.iter().map(|(path, version)| ((*path).to_owned(), version.entry.clone())).collect()
-}
-
-fn series_with_data(all: &[Judged<'_>]) -> BTreeSet<Option<String>> {
-    let with_data = all.iter().filter(|it| !it.data.is_empty());
-    with_data.map(|it| it.save.top.map(paths::series)).collect()
-}
-
-/// Prefers a file that can hold a model to a marker or a counter, and `last.pt` to `best.pt`.
-fn newest_loose_file<'a>(data: &[(&'a str, &Version)]) -> Option<(i64, &'a str)> {
-    let key = |(path, version): &(&'a str, &Version)| {
-        let is_large = version.entry.file_bytes() > Some(POINTER_BYTES_MAX);
-        let by_name = (!paths::is_byproduct(path), paths::names_state(path));
-        ((paths::has_weights(path), by_name, is_large), version.entry.modified_ns, *path)
-    };
-    data.iter().map(key).max().map(|(_, at_ns, path)| (at_ns, path))
 }

@@ -59,3 +59,8 @@ pub(super) fn is_zero_shard(name: &str) -> bool {
 pub(super) fn is_distributed_shard(name: &str) -> bool {
     name.ends_with(".distcp")
 }
+
+/// Returns the rank in the name of such a shard: 3 in `__3_0.distcp`.
+pub(super) fn rank_of_distributed_shard(name: &str) -> Option<u32> {
+    name.strip_prefix("__")?.split_once('_')?.0.parse().ok()
+}

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftgrid_proto::outputs::variant_name;
 use serde::{Deserialize, Serialize};
 
-use super::listing::{Entry, Kind};
+use super::listing::{Entry, Kind, Stamp};
 use super::paths;
-use super::rules::Rules;
 
 /// A piece of a file, stored as an artifact.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +21,43 @@ pub struct Stored {
     pub entry: Entry,
     /// Of a file, in order. Each but the last has `CHUNK_BYTES`.
     pub chunks: Vec<Chunk>,
+    /// The member that has written it.
+    #[serde(default)]
+    pub writer: u32,
+    /// When it did, on its Lamport clock. The clocks of an attempt begin above all these stamps.
+    #[serde(default)]
+    pub born: Stamp,
+    /// What other members have written at the same path.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub variants: Vec<Stored>,
+}
+
+impl Stored {
+    /// Returns one without chunks.
+    pub fn new(entry: Entry, writer: u32, born: Stamp) -> Self {
+        Self { entry, chunks: Vec::new(), writer, born, variants: Vec::new() }
+    }
+
+    /// Returns this version, and then its variants.
+    pub fn all(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.variants)
+    }
+
+    pub(super) fn without_variants(&self) -> Self {
+        Self {
+            variants: Vec::new(),
+            entry: self.entry.clone(),
+            chunks: self.chunks.clone(),
+            ..*self
+        }
+    }
+
+    /// Returns the variants with other content.
+    pub fn conflicts(&self) -> impl Iterator<Item = &Self> {
+        self.variants
+            .iter()
+            .filter(|it| it.chunks != self.chunks || it.entry.kind != self.entry.kind)
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +66,9 @@ pub struct Manifest {
     pub root: String,
     /// The processes that wrote it: those of torchrun, or else the members of the gang.
     pub ranks: u32,
+    /// Names the disk of the first member.
+    #[serde(default)]
+    pub storage: String,
     /// The path of the newest checkpoint. `None` if the folder has only other files.
     pub newest: Option<String>,
     pub entries: BTreeMap<String, Stored>,
@@ -55,6 +95,12 @@ impl Manifest {
     }
 
     fn is_inside(&self, path: &str) -> bool {
+        // A member must not get a link in the place of a folder.
+        let is_file = |stored: &Stored| stored.entry.file_bytes().is_some();
+        let has_variants = |stored: &&Stored| !stored.variants.is_empty();
+        if !self.entries.get(path).filter(has_variants).is_none_or(|it| it.all().all(is_file)) {
+            return false;
+        }
         let Some(parent) = paths::parent(path) else {
             let is_link = |root: &Stored| matches!(root.entry.kind, Kind::Link { .. });
             return !self.entries.get(path).is_some_and(is_link);
@@ -67,35 +113,49 @@ impl Manifest {
         serde_json::to_vec(self).expect("all keys are text")
     }
 
-    /// Chooses the newest checkpoint again, if the job has got a pattern that it doesn't match.
-    pub fn apply_pattern(&mut self, rules: &Rules) {
-        if self.newest.as_deref().is_some_and(|path| rules.matches_pattern(path)) {
-            return;
+    /// Returns the folder that a member gets: where several have written a path, it gets its own.
+    pub fn of_member(&self, rank: u32) -> Self {
+        let mut own = self.clone();
+        for stored in own.entries.values_mut() {
+            let variant = stored.variants.iter().find(|variant| variant.writer == rank);
+            *stored = variant.unwrap_or(stored).without_variants();
         }
-        let matching = self.entries.keys().filter(|path| rules.matches_pattern(path));
-        let newest = matching.max_by_key(|path| (self.modified_ns(path), path.len(), *path));
-        self.newest = newest.or(self.newest.as_ref()).cloned();
+        own
     }
 
-    /// Returns the mtime of the newest file of its newest checkpoint.
-    pub(super) fn newest_ns(&self) -> Option<i64> {
-        self.modified_ns(self.newest.as_deref()?)
+    /// Returns the folder for a reader outside the gang. A file of another member with other
+    /// content is beside that of the lowest rank, unless the checkpoint folder is one file.
+    pub fn with_all_variants(&self) -> Self {
+        let mut all = self.of_member(0);
+        for (path, stored) in self.entries.iter().filter(|(path, _)| !path.is_empty()) {
+            for variant in stored.conflicts() {
+                let mut beside = variant_name(path, variant.writer);
+                while all.entries.contains_key(&beside) {
+                    beside = variant_name(&beside, variant.writer);
+                }
+                all.entries.insert(beside, variant.without_variants());
+            }
+        }
+        all
     }
 
-    fn modified_ns(&self, top: &str) -> Option<i64> {
-        let all = paths::tree(&self.entries, top).map(|(_, it)| &it.entry);
-        all.filter(|entry| entry.file_bytes().is_some()).map(|entry| entry.modified_ns).max()
+    pub(super) fn newest_stamp(&self) -> Stamp {
+        self.all_versions().map(|stored| stored.born).max().unwrap_or_default()
+    }
+
+    fn all_versions(&self) -> impl Iterator<Item = &Stored> {
+        self.entries.values().flat_map(Stored::all)
     }
 
     /// Returns the size of all files.
     pub fn total_bytes(&self) -> u64 {
-        let sizes = self.entries.values().filter_map(|stored| stored.entry.file_bytes());
+        let sizes = self.all_versions().filter_map(|stored| stored.entry.file_bytes());
         sizes.fold(0, u64::saturating_add)
     }
 
     /// Returns the artifacts that the snapshot needs.
     pub fn chunk_ids(&self) -> BTreeSet<u64> {
-        let chunks = self.entries.values().flat_map(|stored| &stored.chunks);
+        let chunks = self.all_versions().flat_map(|stored| &stored.chunks);
         chunks.map(|chunk| chunk.artifact_id).collect()
     }
 }

@@ -1,100 +1,226 @@
-//! Merges the listings of all members into the folder that they would have on shared storage.
+//! Merges the listings of all members into the folder that they would have on one shared disk.
 //!
-//! A deletion is a kind of write. If several members write one path, the lowest rank wins.
+//! If several members write one path, each keeps its own version.
 
-use std::collections::BTreeMap;
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::listing::{Entry, Kind, Listing, Signs, Written};
-use super::manifest::Manifest;
-use super::paths;
+use raftgrid_base::mutant;
 
-/// The winning version of a path.
-#[derive(Clone, Debug)]
-pub(super) struct Version {
-    pub(super) entry: Entry,
-    pub(super) signs: Signs,
-    /// The member that has it. `None` if it is from the snapshot that all were given.
-    pub(super) holder: Option<u32>,
-    /// A program has written it, and the newest snapshot doesn't have it.
-    pub(super) is_new: bool,
-    /// The newest snapshot has some version of this path.
-    pub(super) is_known: bool,
-}
+use super::deletions::Deletions;
+use super::listing::{Entry, Kind, Listings, Written};
+use super::manifest::{Manifest, Stored};
+use super::moves::{self, Fate, Move};
+use super::version::{Source, Version, Versions};
+use super::{names, paths};
+
+/// The ranks of a gang save together, so they are less than this many saves apart.
+const SAVES_APART: u32 = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Merged {
-    pub(super) versions: BTreeMap<String, Version>,
-    /// Paths that one member has deleted and none has written again, with the time of the deletion.
-    pub(super) deleted: BTreeMap<String, i64>,
-    /// A file that several members have written.
-    pub(super) conflict: Option<String>,
+    pub(super) versions: Versions,
+    /// As in `Plan`.
+    pub(super) remnants: BTreeMap<u32, BTreeSet<String>>,
+    /// The shapes of the folders that the program fills, and then renames.
+    staging: BTreeSet<String>,
 }
 
-/// `given` is the snapshot at the start of the attempt, and `stored` the newest one. `listings` are
-/// in the order of the ranks.
-pub(super) fn merge(given: &Manifest, stored: &Manifest, listings: &[Listing]) -> Merged {
+/// `given` is the snapshot at the start of the attempt, and `stored` the newest one.
+pub(super) fn merge(given: &Manifest, stored: &Manifest, listings: &Listings) -> Merged {
+    let deletions = Deletions::new(given, listings);
+    let moves = moves::find(listings);
     let mut merged = Merged::default();
-    for (rank, listing) in (0..).zip(listings) {
-        for (path, written) in &listing.written {
-            if !is_remnant(path, written, rank, listings) {
-                merged.add(path, written, rank, stored);
+    for (rank, listing) in listings {
+        let mut needed = BTreeSet::new();
+        for (path, written) in listing.written.iter().filter(|(_, it)| !is_restored(it)) {
+            let fate = merged.follow_moves(&moves, *rank, path, written);
+            needed.extend(fate.is_some().then_some(path.as_str()));
+            if fate != Some(Left::Nothing) && !deletions.has_taken(*rank, path, written) {
+                merged.add(path, Version::on_disk(path, written, *rank));
             }
         }
-    }
-    for (path, untouched) in &given.entries {
-        if deletions(path, listings).next().is_none() {
-            merged.versions.entry(path.clone()).or_insert_with(|| Version {
-                entry: untouched.entry.clone(),
-                signs: Signs::default(),
-                holder: None,
-                is_new: false,
-                is_known: true,
-            });
+        let remnants = deletions.remnants(*rank, |path| needed.contains(path));
+        if !remnants.is_empty() && !mutant::on("folder_remnants_stay") {
+            merged.remnants.insert(*rank, remnants);
         }
     }
-    for (path, at_ns) in listings.iter().flat_map(|listing| &listing.deleted) {
-        if paths::tree(&merged.versions, path).next().is_none() {
-            merged.deleted.entry(path.clone()).or_insert(*at_ns);
+    merged.add_stored_parts(&moves, stored);
+    for (path, written) in listings.values().flat_map(|listing| &listing.written) {
+        let origin = written.origin.as_ref().filter(|origin| origin.is_restored);
+        if let Some(restored) = origin.and_then(|origin| given.entries.get(&origin.path)) {
+            merged.add_given(path, restored, listings);
         }
     }
+    for (path, untouched) in given.entries.iter().filter(|(it, _)| !deletions.has_taken_given(it)) {
+        merged.add_given(path, untouched, listings);
+    }
+    let renamed = moves.iter().filter(|(from, _)| names::may_be_staging(from));
+    merged.staging = renamed.map(|(from, _)| names::series(from)).collect();
+    merged.settle(stored);
     merged
 }
 
+fn is_restored(written: &Written) -> bool {
+    written.origin.as_ref().is_some_and(|origin| origin.is_restored)
+}
+
+/// What a move leaves at the old path of a file.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Left {
+    Original,
+    Nothing,
+}
+
 impl Merged {
-    fn add(&mut self, path: &str, written: &Written, rank: u32, stored: &Manifest) {
-        if let Some(first) = self.versions.get(path) {
-            let replaces_inherited = first.signs.is_inherited && !written.signs.is_inherited;
-            if !replaces_inherited {
-                let is_data = written.entry.kind != Kind::Folder && !paths::is_side_file(path);
-                if is_data && !written.signs.is_inherited {
-                    self.conflict.get_or_insert_with(|| path.to_owned());
+    /// Leaves out the files that the program hasn't given their final names yet.
+    pub(super) fn remove_staged(&mut self, stored: &Manifest) {
+        let settled = stored.entries.keys().filter(|path| !names::is_temporary(path));
+        let known_names = OnceCell::new();
+        let is_like_stored = |path: &str| {
+            let all =
+                || BTreeSet::from_iter(settled.clone().map(|it| names::family(paths::name(it))));
+            known_names.get_or_init(all).contains(&names::family(paths::name(path)))
+        };
+        let is_staging = |path: &str| {
+            path.ends_with(".tmp")
+                || (names::may_be_staging(path) && self.staging.contains(&names::series(path)))
+        };
+        self.versions.retain(|path, _| {
+            !(paths::upwards(path).any(is_staging)
+                || (names::is_temporary(path) && is_like_stored(path)))
+        });
+    }
+
+    /// Adds a file to the folders that other members have made from its own. Returns `None` if it
+    /// is in none of them.
+    fn follow_moves(
+        &mut self,
+        moves: &BTreeMap<&str, Vec<Move<'_>>>,
+        rank: u32,
+        path: &str,
+        written: &Written,
+    ) -> Option<Left> {
+        let signs = &written.signs;
+        if written.entry.kind == Kind::Folder || signs.is_inherited || signs.is_growing {
+            return None;
+        }
+        let mut left = None;
+        let above = paths::ancestors(path).filter_map(|folder| moves.get(folder)).flatten();
+        for moved in above.filter(|moved| moved.rank != rank) {
+            let name = paths::inside(path, &moved.origin.path)?;
+            let mut version = Version::on_disk(path, written, rank);
+            version.origin = Some(moved.origin.clone());
+            match moved.fate(name, written) {
+                Some(Fate::Along) if moved.origin.is_copy => left = left.max(Some(Left::Original)),
+                Some(Fate::Along) => left = Some(Left::Nothing),
+                Some(Fate::Overwritten) if !names::is_side_file(path) => {
+                    version.source = Source::Lost;
                 }
-                return;
+                Some(Fate::Overwritten) | None => continue,
+            }
+            self.add(&paths::join(moved.to, name), version);
+        }
+        left
+    }
+
+    /// A member may have overwritten or deleted its part of a moved folder that is stored already.
+    fn add_stored_parts(&mut self, moves: &BTreeMap<&str, Vec<Move<'_>>>, stored: &Manifest) {
+        if moves.is_empty() {
+            return;
+        }
+        let mut by_birth = BTreeMap::<_, Vec<&str>>::new();
+        for (path, all) in &stored.entries {
+            all.all().for_each(|it| by_birth.entry((it.writer, it.born)).or_default().push(path));
+        }
+        for moved in moves.values().flatten() {
+            for (name, part) in moved.stored_files(&by_birth, stored) {
+                let path = paths::join(moved.to, name);
+                let mut version = Version::in_snapshot(part);
+                version.origin = Some(moved.origin.clone());
+                version.writes = None;
+                self.add(&path, version);
             }
         }
-        let is_stored = stored.entries.get(path).is_some_and(|old| old.entry == written.entry);
-        let version = Version {
-            entry: written.entry.clone(),
-            signs: written.signs.clone(),
-            holder: Some(rank),
-            is_new: !is_stored && !written.signs.is_inherited,
-            is_known: stored.entries.contains_key(path),
+    }
+
+    /// A member has one version of a path. One that is really there comes first.
+    fn add(&mut self, path: &str, version: Version) {
+        let order = |it: &Version| match &it.source {
+            Source::Lost => 0,
+            Source::Snapshot => 1,
+            Source::Disk(own) => 2 + u8::from(own == path && !it.signs.is_inherited),
         };
-        self.versions.insert(path.to_owned(), version);
+        let all = self.versions.entry(path.to_owned()).or_default();
+        match all.iter_mut().find(|known| known.writer() == version.writer()) {
+            Some(known) if order(known) < order(&version) => *known = version,
+            Some(_) => {}
+            None => all.push(version),
+        }
+    }
+
+    /// Adds a path of the restored snapshot, unless the program has replaced it. If each member had
+    /// its own version, it replaces only that.
+    fn add_given(&mut self, path: &str, given: &Stored, listings: &Listings) {
+        if self.versions.contains_key(path) && given.variants.is_empty() {
+            return;
+        }
+        let is_first = !self.versions.contains_key(path);
+        for own in given.all().filter(|it| is_first || listings.contains_key(&it.writer)) {
+            self.add(path, Version::in_snapshot(own));
+        }
+    }
+
+    fn settle(&mut self, stored: &Manifest) {
+        let above = self.versions.keys().flat_map(|path| paths::ancestors(path));
+        for folder in BTreeSet::from_iter(above.map(str::to_owned)) {
+            let all = self.versions.entry(folder).or_default();
+            all.retain(|version| version.entry().kind == Kind::Folder);
+            if all.is_empty() {
+                all.push(Version::in_snapshot(&plain_folder()));
+            }
+        }
+        for (path, all) in &mut self.versions {
+            keep_current(path, all);
+            let known = stored.entries.get(path);
+            for version in all {
+                let is_same =
+                    |old: &&Stored| old.writer == version.writer() && old.entry == *version.entry();
+                let found = known.and_then(|known| known.all().find(is_same));
+                version.stored.chunks.extend(
+                    found
+                        .filter(|_| version.source != Source::Snapshot)
+                        .into_iter()
+                        .flat_map(|it| it.chunks.clone()),
+                );
+                version.is_unstored = found.is_none();
+                version.is_known = known.is_some();
+            }
+        }
     }
 }
 
-/// Returns the rank and time of each deletion of the path or of a folder above it.
-fn deletions<'a>(path: &'a str, listings: &'a [Listing]) -> impl Iterator<Item = (u32, i64)> + 'a {
-    (0..).zip(listings).filter_map(move |(rank, listing)| {
-        let mut upwards = std::iter::once(path).chain(paths::ancestors(path));
-        upwards.find_map(|it| listing.deleted.get(it)).map(|at_ns| (rank, *at_ns))
-    })
+pub(super) fn plain_folder() -> Stored {
+    Stored::new(Entry { kind: Kind::Folder, mode: 0o755, modified_ns: 0, changed_ns: 0 }, 0, 0)
 }
 
-/// Whether this is what a member still has of a checkpoint that another one has deleted.
-fn is_remnant(path: &str, written: &Written, holder: u32, listings: &[Listing]) -> bool {
-    deletions(path, listings).any(|(rank, at_ns)| {
-        written.signs.is_inherited || (rank < holder && written.entry.modified_ns <= at_ns)
-    })
+/// Drops the versions of members that no longer write this path, as a shared disk would.
+fn keep_current(path: &str, all: &mut Vec<Version>) {
+    all.sort_by_key(Version::writer);
+    if all.len() < 2 {
+        return;
+    }
+    if all.iter().any(Version::is_written) {
+        all.retain(|version| !version.signs.is_inherited);
+    }
+    let most = all.iter().filter_map(|version| version.writes).max().unwrap_or_default();
+    if !names::is_side_file(path) {
+        all.retain(|version| version.writes.is_none_or(|writes| most - writes < SAVES_APART));
+    }
+    let has_variants = all.iter().all(|version| version.entry().file_bytes().is_some());
+    if !has_variants || mutant::on("folder_lowest_rank_wins") {
+        // A link or a folder that the program has made comes before a restored one.
+        let first = all.iter().position(Version::is_written).unwrap_or_default();
+        *all = vec![all.swap_remove(first)];
+    }
 }

@@ -1,12 +1,12 @@
 //! What the members of a gang tell each other. Each message replaces the one before it, so a reader
 //! may miss any but the last.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::listing::Listing;
-use super::manifest::Stored;
+use super::listing::{Entry, Listing, Seen};
+use super::manifest::Chunk;
 
 /// The state of a member's program.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,18 +16,28 @@ pub enum Program {
     #[default]
     Running,
     Succeeded,
-    /// It has failed or was stopped, at this time in Unix nanoseconds.
-    Interrupted(i64),
+    /// It has failed or was stopped.
+    Interrupted,
+}
+
+/// What a member has restored.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Start {
+    /// The real absolute path of the checkpoint folder, for the first member of a machine.
+    pub root: String,
+    /// Equal for members that share the folder's storage.
+    pub storage: String,
+    /// The path in the folder from which the program should resume.
+    pub newest: Option<String>,
 }
 
 /// From a member to the coordinator. The first one says that its folder is restored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// The real absolute path of its checkpoint folder.
-    pub root: String,
-    /// Equal for members that share the folder's storage.
-    pub storage: String,
+    pub start: Start,
     pub program: Program,
+    /// Of an interrupted program: what the member had heard while the program still ran.
+    pub seen_while_running: Seen,
     /// Its program has opened a file of the restored snapshot for reading.
     pub has_resumed: bool,
     pub listing: Listing,
@@ -49,9 +59,15 @@ pub struct Answer {
 pub enum Upload {
     Running,
     /// The files that are durable, by their paths.
-    Done(BTreeMap<String, Stored>),
+    Done(BTreeMap<String, Uploaded>),
     /// With the reason.
     Failed(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Uploaded {
+    pub entry: Entry,
+    pub chunks: Vec<Chunk>,
 }
 
 /// From the coordinator to all members. The first one lets them start their programs.
@@ -59,10 +75,14 @@ pub enum Upload {
 pub struct Plan {
     /// A free port on the first member, at which torchrun's agents meet.
     pub port: u16,
+    /// The clocks of the reports from which this plan follows.
+    pub seen: Seen,
+    /// This attempt has completed a checkpoint.
+    pub has_saved: bool,
     pub order: Option<Order>,
-    /// Paths that the newest snapshot no longer has. Members delete their remnants, unless those
-    /// were written after this time, in Unix nanoseconds.
-    pub deleted: BTreeMap<String, i64>,
+    /// By rank: checkpoints that the program has deleted on another machine, and has replaced by
+    /// later ones.
+    pub remnants: BTreeMap<u32, BTreeSet<String>>,
     pub end: Option<End>,
 }
 
@@ -78,8 +98,10 @@ pub struct Order {
 pub struct Wanted {
     pub path: String,
     pub bytes: u64,
-    /// A log or the like isn't. It is skipped if it can't be copied.
+    /// Otherwise it is skipped if it can't be read.
     pub is_required: bool,
+    /// It is a log. Its beginning is still right when it has grown.
+    pub is_growing: bool,
 }
 
 /// Says that no more snapshots follow.

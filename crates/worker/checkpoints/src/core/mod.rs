@@ -1,22 +1,46 @@
 //! The decisions about a checkpoint folder. They use no clock, file or thread.
 //!
-//! `listing`s of all members → `merge` → `partition` into saves → `verdict` for each save → a
-//! `draft` of the next snapshot. `coordinator` runs these steps, and exchanges `messages` with the
-//! members.
+//! Each `member` follows its `disk` with a `tracker`, and reports a `listing`. The `coordinator`
+//! runs these steps on all listings:
+//!
+//! 1. `merge` them into the folder that one shared disk would have,
+//! 2. `partition` that into saves,
+//! 3. give each save a `verdict`,
+//! 4. make a `draft` of the next snapshot.
+//!
+//! `restore` plans how a folder gets a snapshot back, and `choice` says where the program resumes.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
+pub mod choice;
 pub mod coordinator;
-pub mod draft;
+mod deletions;
+pub mod disk;
+mod draft;
 mod format;
+mod gang;
+mod hazards;
+mod history;
+mod incomplete;
+mod judgement;
 pub mod listing;
 pub mod manifest;
+pub mod member;
 mod merge;
 pub mod messages;
+mod moves;
+pub mod names;
+mod part;
 mod partition;
 pub mod paths;
+pub mod record;
+pub mod restore;
 pub mod rules;
+mod teams;
+mod tracker;
 mod verdict;
+mod version;
+mod watchdog;
 
 #[cfg(test)]
 mod tests;

@@ -17,6 +17,8 @@ pub struct Rules {
     pattern: Option<GlobMatcher>,
     /// Time without a change after which a save of an unknown format is complete.
     pub quiet_ms: u64,
+    /// The folder is in the working folder. So what it has beside a snapshot came with the code.
+    pub is_private: bool,
     /// Members of the gang, or 1.
     pub members: u32,
     /// Processes on all members, if the worker starts them with torchrun.
@@ -34,9 +36,15 @@ impl Rules {
             marker: glob(&spec.marker)?,
             pattern: glob(&spec.pattern)?,
             quiet_ms: if spec.quiet_ms == 0 { QUIET_MS } else { spec.quiet_ms },
+            is_private: !spec.path.starts_with('/'),
             members,
             ranks,
         })
+    }
+
+    /// Returns the quiet time, but not more than its default. Waits that must end use this one.
+    pub(super) fn short_quiet_ms(&self) -> u64 {
+        self.quiet_ms.min(QUIET_MS)
     }
 
     /// Returns the number of processes that write the folder, as far as it is known.

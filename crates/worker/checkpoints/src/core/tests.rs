@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_proto::v1::CheckpointSpec;
 
+use super::choice::choose;
 use super::coordinator::{Action, Coordinator};
-use super::listing::{Content, Entry, Kind, Signs, Written};
-use super::manifest::{Manifest, Stored};
-use super::messages::{Answer, End, Program, Report, Upload};
-use super::paths;
+use super::listing::{Content, Entry, Kind, Seen, Signs, Written};
+use super::manifest::{Chunk, Manifest, Stored};
+use super::messages::{Answer, End, Program, Report, Start, Upload, Uploaded};
 use super::rules::Rules;
+use super::{names, paths};
 
 const NS_PER_S: i64 = 1_000_000_000;
 
@@ -34,7 +35,8 @@ impl Gang {
     fn start(spec: CheckpointSpec, stored: Manifest, now_s: i64) -> Self {
         let rules = Rules::new(&spec, 2, Some(2)).expect("valid globs");
         let coordinator = Coordinator::new(rules, stored.clone(), stored.newest.is_some(), 1);
-        let report = |rank: u32| (rank, Report { storage: rank.to_string(), ..Report::default() });
+        let start = |rank: u32| Start { storage: rank.to_string(), ..Start::default() };
+        let report = |rank: u32| (rank, Report { start: start(rank), ..Report::default() });
         let reports = BTreeMap::from([report(0), report(1)]);
         let lost = BTreeSet::new();
         let mut gang = Self { spec, coordinator, reports, lost, now_s, stored, said: Vec::new() };
@@ -61,16 +63,25 @@ impl Gang {
             let path = paths::join(folder, name);
             let is_checkable = name.ends_with(".json") || name.ends_with(".ckpt");
             let content = if is_checkable { Content::Whole } else { Content::Unknown };
+            let at = self.now_s as u64;
+            let listing = &mut self.report(rank).listing;
+            let before = listing.written.get(&path).and_then(|written| written.writes);
             let written = |kind| Written {
                 entry: Entry { kind, mode: 0o644, modified_ns: at_ns, changed_ns: at_ns },
                 signs: Signs { content, ..Signs::default() },
+                at,
+                born: at,
+                writes: Some(before.unwrap_or_default() + 1),
+                origin: None,
             };
-            let listing = &mut self.report(rank).listing;
             for above in paths::ancestors(&path) {
                 listing.written.insert(above.to_owned(), written(Kind::Folder));
-                listing.deleted.remove(above);
+            }
+            if !names::is_side_file(&path) {
+                *listing.shapes.entry(names::shape(&path)).or_default() += 1;
             }
             listing.written.insert(path, written(Kind::File { bytes: 1 << 20 }));
+            listing.clock = at;
         }
     }
 
@@ -78,17 +89,36 @@ impl Gang {
         &mut self.report(rank).listing.written.get_mut(path).expect("written").signs
     }
 
+    /// The member has heard of all that the last plan has.
     fn delete(&mut self, rank: u32, top: &str) {
-        self.now_s += 2;
-        let at_ns = self.now_s * NS_PER_S;
+        let seen = self.seen();
         let listing = &mut self.report(rank).listing;
-        listing.written.retain(|path, _| path != top && !path.starts_with(&format!("{top}/")));
-        listing.deleted.insert(top.to_owned(), at_ns);
+        paths::take_tree(&mut listing.written, top);
+        listing.deleted.insert(top.to_owned(), seen);
+    }
+
+    fn seen(&self) -> Seen {
+        self.coordinator.plan().map(|plan| plan.seen.clone()).unwrap_or_default()
+    }
+
+    fn remnants(&self, rank: u32) -> Vec<String> {
+        let of_rank = self.coordinator.plan().and_then(|plan| plan.remnants.get(&rank));
+        of_rank.into_iter().flatten().cloned().collect()
     }
 
     fn be_quiet(&mut self) {
-        let all = self.reports.values_mut().flat_map(|it| it.listing.written.values_mut());
-        all.for_each(|written| written.signs.is_quiet = true);
+        self.now_s += 1;
+        for listing in self.reports.values_mut().map(|report| &mut report.listing) {
+            listing.clock = self.now_s as u64;
+            for written in listing.written.values_mut() {
+                written.signs.quiet_at.get_or_insert(listing.clock);
+            }
+        }
+    }
+
+    fn interrupt(&mut self, rank: u32) {
+        self.report(rank).seen_while_running = self.seen();
+        self.report(rank).program = Program::Interrupted;
     }
 
     fn save_as_trainer(&mut self, step: u32) {
@@ -100,13 +130,17 @@ impl Gang {
 
     fn step(&mut self) {
         let now_ms = self.now_s as u64 * 1_000;
-        for action in self.coordinator.step(now_ms, &self.reports, &self.lost) {
-            let Action::Commit { manifest, .. } = action else {
-                self.said.push(action);
-                continue;
-            };
-            self.stored = Manifest::parse(&manifest.to_bytes()).expect("a valid manifest");
-            self.coordinator.committed(manifest);
+        self.reports.iter().rev().for_each(|(rank, it)| self.coordinator.receive(*rank, it));
+        for action in self.coordinator.step(now_ms, &self.lost) {
+            match action {
+                Action::Commit(commit) => {
+                    let bytes = commit.manifest.to_bytes();
+                    self.stored = Manifest::parse(&bytes).expect("a valid manifest");
+                    self.coordinator.committed(commit);
+                }
+                Action::Discard => {}
+                other => self.said.push(other),
+            }
         }
     }
 
@@ -119,9 +153,11 @@ impl Gang {
         let listing = report.listing.clone();
         let mut files = BTreeMap::new();
         for wanted in order.wanted.get(&rank).into_iter().flatten() {
-            let entry = listing.written.get(&wanted.path).map(|written| written.entry.clone());
-            files
-                .extend(entry.map(|entry| (wanted.path.clone(), Stored { entry, chunks: vec![] })));
+            let Some(Written { entry, born, .. }) = listing.written.get(&wanted.path) else {
+                continue;
+            };
+            let chunks = vec![Chunk { artifact_id: *born, sha256: String::new() }];
+            files.insert(wanted.path.clone(), Uploaded { entry: entry.clone(), chunks });
         }
         report.answer = Some(Answer { serial: order.serial, listing, upload: Upload::Done(files) });
     }
@@ -251,13 +287,107 @@ fn an_overwritten_checkpoint_never_mixes_two_steps() {
 }
 
 #[test]
-fn a_member_whose_clock_is_ahead_only_delays_a_snapshot() {
+fn the_clock_of_another_member_means_nothing() {
+    for offset_s in [-3_600, 3_600] {
+        let mut gang = Gang::new();
+        gang.write(1, "step-5", "__1_0.distcp");
+        gang.write(0, "step-5", "__0_0.distcp .metadata");
+        for Written { entry, .. } in gang.report(1).listing.written.values_mut() {
+            entry.modified_ns += offset_s * NS_PER_S;
+            entry.changed_ns += offset_s * NS_PER_S;
+        }
+        assert_eq!(gang.settle(), "step-5");
+    }
+}
+
+#[test]
+fn a_job_pauses_if_one_rank_is_always_a_save_ahead() {
+    let spec = CheckpointSpec { marker: "DONE".into(), ..Default::default() };
+    let mut gang = Gang::start(spec, Manifest::default(), 0);
+    gang.write(1, "last", "shard_1.bin");
+    for _ in 0..12 {
+        gang.write(0, "last", "shard_0.bin DONE");
+        gang.write(1, "last", "shard_1.bin");
+        gang.be_quiet();
+        gang.settle();
+        gang.now_s += 60;
+        assert_eq!(gang.settle(), "");
+    }
+    assert!(gang.has_said("Refuse(\"no save can be stored: last/shard_0.bin and last/shard_1.bin"));
+}
+
+#[test]
+fn a_quiet_save_waits_for_a_rank_that_has_written_the_saves_before() {
     let mut gang = Gang::new();
-    gang.write(0, "step-5", "__0_0.distcp .metadata");
-    gang.write(1, "step-5", "__1_0.distcp");
+    gang.write(0, "step-1", "shard_0.bin");
+    gang.write(1, "step-1", "shard_1.bin");
+    gang.be_quiet();
+    gang.settle();
+    let mut gang = gang.restart();
+    gang.write(0, "step-2", "shard_0.bin");
+    gang.be_quiet();
+    assert_eq!(gang.settle(), "step-1");
+    gang.write(1, "step-2", "shard_1.bin");
+    gang.be_quiet();
+    assert_eq!(gang.settle(), "step-2");
+}
+
+#[test]
+fn saves_without_their_usual_last_file_are_complete_with_the_files_of_all_ranks() {
+    let saves = [
+        ("step-1", "step-1", "__R_0.distcp __R.metadata"),
+        ("global_step1", "", "zero_pp_rank_R_mp_rank_00_optim_states.pt"),
+    ];
+    for (folder, newest, names) in saves {
+        let mut gang = Gang::new();
+        for rank in [0, 1] {
+            gang.settle();
+            assert_eq!(gang.stored.newest, None, "{names}");
+            gang.write(rank, folder, &names.replace('R', &rank.to_string()));
+            gang.be_quiet();
+        }
+        gang.settle();
+        assert_eq!(gang.stored.newest.as_deref(), Some(newest));
+    }
+}
+
+#[test]
+fn the_newest_save_comes_first_with_the_best_one_that_it_names() {
+    let mut gang = Gang::new();
+    (1..=4).for_each(|step| gang.save_as_trainer(step));
+    gang.signs(0, "checkpoint-4/trainer_state.json").best = Some("checkpoint-2".to_owned());
+    gang.step();
+    gang.answer(0);
+    gang.answer(1);
+    gang.step();
+    assert_eq!(gang.top(), ["checkpoint-2", "checkpoint-4"]);
+    assert_eq!(gang.settle(), "checkpoint-4");
+    assert_eq!(gang.top().len(), 4);
+}
+
+#[test]
+fn a_checkpoint_is_not_stored_without_the_best_model_beside_it() {
+    let mut gang = Gang::new();
+    gang.write(0, "", "last.ckpt best/model.bin best/head.bin");
     assert_eq!(gang.settle(), "");
     gang.be_quiet();
-    assert_eq!(gang.settle(), "step-5");
+    assert_eq!(gang.settle(), "last.ckpt");
+    assert_eq!(gang.top(), ["best", "last.ckpt"]);
+}
+
+#[test]
+fn a_rank_that_reads_a_replaced_file_stops_its_job() {
+    for is_read_first in [true, false] {
+        let mut gang = Gang::new();
+        gang.write(0, "", "best.ckpt");
+        gang.settle();
+        let mut gang = gang.restart();
+        gang.report(1).listing.late_reads.insert("best.ckpt".to_owned(), 7);
+        let seen = Seen(vec![0, if is_read_first { 7 } else { 6 }]);
+        gang.report(0).listing.replaced.insert("best.ckpt".to_owned(), seen);
+        gang.settle();
+        assert_eq!(gang.has_said("member 1 has read best.ckpt"), !is_read_first);
+    }
 }
 
 #[test]
@@ -289,7 +419,7 @@ fn a_deleted_checkpoint_goes_everywhere_but_makes_no_snapshot() {
         gang.save_as_trainer(step);
         gang.settle();
         assert_eq!(gang.top(), [format!("checkpoint-{step}")]);
-        assert!(gang.coordinator.plan().is_some_and(|plan| plan.deleted.contains_key(&old)));
+        assert!(gang.remnants(1).contains(&old));
     }
 }
 
@@ -300,28 +430,35 @@ fn a_deletion_does_not_take_what_another_member_writes_afterwards() {
         gang.delete(deleter, "last");
         gang.write(writer, "last", "1.ckpt");
         assert_eq!(gang.settle(), "last/1.ckpt");
-        assert!(gang.coordinator.plan().is_some_and(|plan| plan.deleted.is_empty()));
+        assert!(gang.remnants(writer).is_empty());
     }
 }
 
 #[test]
-fn the_lowest_rank_wins_and_an_untouched_copy_never_counts() {
+fn each_rank_keeps_its_version_of_a_file_until_only_another_one_writes_it() {
     let mut gang = Gang::new();
+    let born = |gang: &Gang, rank| gang.stored.of_member(rank).entries["last.ckpt"].born as i64;
     gang.write(0, "", "last.ckpt");
     gang.write(1, "", "last.ckpt");
     gang.settle();
-    assert_eq!(gang.modified_s("last.ckpt"), gang.now_s - 2);
-    assert!(gang.has_said("lowest rank"));
+    assert_eq!([born(&gang, 0), born(&gang, 1)], [2, 4]);
+    assert!(gang.stored.with_all_variants().entries.keys().eq([
+        "",
+        "last.ckpt",
+        "last.ckpt.rank-1"
+    ]));
     let mut gang = gang.restart();
-    gang.write(1, "", "last.ckpt");
-    gang.settle();
-    assert_eq!((gang.modified_s("last.ckpt"), gang.said.len()), (gang.now_s, 0));
+    for expected in [[2, 4], [8, 8]] {
+        gang.write(0, "", "last.ckpt");
+        gang.settle();
+        assert_eq!([born(&gang, 0), born(&gang, 1)], expected);
+    }
 }
 
 #[test]
 fn members_with_one_disk_have_no_conflict_and_see_each_other_s_open_files() {
     let mut gang = Gang::new();
-    gang.report(1).storage = "0".to_owned();
+    gang.report(1).start.storage = "0".to_owned();
     gang.write(0, "", "last.ckpt");
     gang.report(1).listing = gang.report(0).listing.clone();
     gang.signs(1, "last.ckpt").is_open = true;
@@ -341,7 +478,7 @@ fn logs_and_settings_neither_cause_nor_delay_a_snapshot() {
     gang.write(0, "", "model.pt");
     gang.be_quiet();
     gang.write(0, "", "train.log");
-    gang.signs(0, "train.log").is_open = true;
+    gang.signs(0, "train.log").is_growing = true;
     assert_eq!(gang.settle(), "model.pt");
     assert_eq!(gang.top(), ["config.json", "hparams.yaml", "model.pt", "runs", "train.log"]);
 }
@@ -364,7 +501,7 @@ fn one_file_that_is_saved_again_and_again_needs_no_quiet() {
     gang.write(0, "", "ckpt.pt");
     gang.signs(0, "ckpt.pt").content = Content::Whole;
     assert_eq!(gang.settle(), "");
-    gang.signs(0, "ckpt.pt").is_rewritten = true;
+    gang.signs(0, "ckpt.pt").is_repeated = true;
     assert_eq!(gang.settle(), "ckpt.pt");
 }
 
@@ -388,12 +525,12 @@ fn files_that_count_steps_need_no_quiet_but_those_of_ranks_do() {
 #[test]
 fn a_pattern_of_a_resume_chooses_from_the_stored_files() {
     let mut gang = Gang::new();
-    gang.write(0, "", "net-9.pt net-10.pt export.pt");
+    gang.write(0, "", "net-10.pt net-9.pt other.pt");
     gang.be_quiet();
-    assert_eq!(gang.settle(), "export.pt");
+    assert_eq!(gang.settle(), "other.pt");
     gang.spec.pattern = "net-*".to_owned();
-    gang.stored.apply_pattern(&Rules::new(&gang.spec, 2, None).expect("a valid glob"));
-    assert_eq!(gang.stored.newest.as_deref(), Some("net-10.pt"));
+    let choice = choose(&gang.stored, &Rules::new(&gang.spec, 2, None).expect("a valid glob"));
+    assert_eq!(choice.newest.as_deref(), Some("net-9.pt"));
 }
 
 #[test]
@@ -440,12 +577,12 @@ fn a_save_without_a_read_of_the_restored_checkpoint_is_refused() {
 #[test]
 fn after_a_failure_only_what_is_proven_complete_is_stored() {
     let mut gang = Gang::new();
-    gang.write(0, "", "loose.pt");
-    gang.report(1).program = Program::Interrupted(1);
-    gang.report(0).program = Program::Interrupted(2);
+    gang.interrupt(1);
+    gang.interrupt(0);
     gang.step();
     // The last save shows only in the answers.
     gang.save_as_trainer(5);
+    gang.write(0, "", "loose.pt");
     gang.settle();
     assert_eq!((gang.top(), gang.end()), (vec!["checkpoint-5"], Some(End::Interrupted(Some(1)))));
 }
@@ -495,10 +632,11 @@ fn a_lost_member_ends_a_snapshot_only_if_it_has_not_done_its_part() {
 fn no_program_starts_before_all_members_are_ready_at_the_same_path() {
     let rules = Rules::new(&CheckpointSpec::new(), 2, None).expect("no globs");
     let mut coordinator = Coordinator::new(rules, Manifest::default(), false, 1);
-    let mut reports = BTreeMap::from([(0, Report::default())]);
-    assert_eq!(coordinator.step(0, &reports, &BTreeSet::new()), []);
-    reports.insert(1, Report { root: "/other".into(), ..Report::default() });
-    assert!(matches!(coordinator.step(0, &reports, &BTreeSet::new())[..], [Action::Refuse(_)]));
+    coordinator.receive(0, &Report::default());
+    assert_eq!(coordinator.step(0, &BTreeSet::new()), []);
+    let start = Start { root: "/other".into(), ..Start::default() };
+    coordinator.receive(1, &Report { start, ..Report::default() });
+    assert!(matches!(coordinator.step(0, &BTreeSet::new())[..], [Action::Refuse(_)]));
     assert_eq!(coordinator.plan(), None);
 }
 
@@ -507,7 +645,7 @@ fn no_path_of_a_manifest_leads_out_of_its_folder() {
     let parses = |entries: &[(&str, Kind)]| {
         let stored = |(path, kind): &(&str, Kind)| {
             let entry = Entry { kind: kind.clone(), mode: 0, modified_ns: 0, changed_ns: 0 };
-            ((*path).to_owned(), Stored { entry, chunks: Vec::new() })
+            ((*path).to_owned(), Stored::new(entry, 0, 0))
         };
         let entries = [("", Kind::Folder)].iter().chain(entries).map(stored).collect();
         Manifest::parse(&Manifest { entries, ..Manifest::default() }.to_bytes()).is_ok()
@@ -536,12 +674,32 @@ fn the_placeholder_means_the_checkpoint_and_not_what_is_around_it() {
         ("last.pt best.ckpt", "last.pt"),
         ("step-5/model.pt best-step-4/model.pt", "step-5"),
         ("best.pt", "best.pt"),
+        ("step-100/state.pt step-200/state.pt step-100/scores.json", "step-200"),
+        ("epoch_2.pt epoch_1.pt", "epoch_2.pt"),
+        ("epoch_9.pt epoch_1.pt epoch_2.pt", "epoch_2.pt"),
+        ("ckpt-1/model.pt ckpt-0/model.pt ckpt-1/scores.pt", "ckpt-0"),
+        ("last.pt export-100/model.safetensors", "last.pt"),
+        ("last.pt hf-100/model.safetensors", "last.pt"),
+        ("rank0/last.pt rank1/last.pt", "rank1/last.pt"),
     ];
     for (names, newest) in folders {
         let mut gang = Gang::new();
         gang.write(0, "", names);
         gang.be_quiet();
         assert_eq!(gang.settle(), newest);
+    }
+}
+
+#[test]
+fn the_choice_is_unclear_between_two_kinds_of_weights() {
+    for (names, rival) in [("a-1/net.pt b-1/net.pt", Some("a-1")), ("a-1/net.pt a-2/net.pt", None)]
+    {
+        let mut gang = Gang::new();
+        gang.write(0, "", names);
+        gang.be_quiet();
+        gang.settle();
+        let rules = Rules::new(&gang.spec, 2, None).expect("no globs");
+        assert_eq!(choose(&gang.stored, &rules).rival.as_deref(), rival);
     }
 }
 
@@ -565,7 +723,8 @@ fn only_new_weights_show_that_a_program_has_not_resumed() {
 fn a_rank_that_waits_for_a_failed_one_is_not_quiet() {
     let mut gang = Gang::new();
     gang.write(0, "step-5", "rank0.pt");
-    gang.report(1).program = Program::Interrupted((gang.now_s + 1) * NS_PER_S);
+    gang.step();
+    gang.interrupt(1);
     gang.be_quiet();
     assert_eq!(gang.settle(), "");
 }

@@ -1,81 +1,78 @@
-//! Decides whether a save with new files is complete.
+//! Decides whether a save with unstored files is complete.
 //!
 //! A file that the newest snapshot already has proves nothing. So if a program overwrites a
 //! checkpoint, it must replace the marker and the file of every rank.
 
 use std::collections::BTreeSet;
 
+use raftgrid_base::mutant;
+
 use super::format::{self, Format};
+use super::incomplete::{Incomplete, Verdict};
 use super::listing::Content;
-use super::merge::Version;
-use super::partition::Save;
-use super::paths;
+use super::partition::{File, Place, Save};
 use super::rules::Rules;
-use crate::limits::{CLOCK_NOISE_NS, CLOCK_OFFSET_NS_MAX};
+use super::teams::Teams;
+use super::version::{Source, Version};
+use super::{names, paths};
+use crate::limits::BACKDATED_NS;
 
-/// Why a save isn't complete yet.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Incomplete {
-    #[error("{} is open for writing", paths::shown(.0))]
-    Open(String),
-    #[error("{} has no end", paths::shown(.0))]
-    Torn(String),
-    #[error("{0} is missing, or is left from an earlier save")]
-    Lacks(String),
-    #[error("{} is newer than the file that marks the end of its save", paths::shown(.0))]
-    AfterMarker(String),
-    #[error(
-        "{} keeps changing, and its format doesn't show the end of a save; name a marker or a \
-         pattern, or a shorter quiet time",
-        paths::shown(.0)
-    )]
-    NotQuiet(String),
-    #[error("none of them matches the job's pattern")]
-    NoMatch,
-}
-
-type Verdict = Result<(), Incomplete>;
-
-struct Judge<'a> {
-    save: &'a Save<'a>,
-    data: Vec<(&'a str, &'a Version)>,
-    rules: &'a Rules,
-}
-
-pub(super) fn verdict(save: &Save<'_>, rules: &Rules) -> Verdict {
-    let judge = Judge { save, data: save.data(rules), rules };
-    judge.check_closed()?;
-    if let Some(marker) = rules.marker() {
-        return judge.check_named_marker(marker);
-    }
-    if judge.is_late_addition() {
-        return judge.check_quiet();
-    }
-    match save.format {
-        Format::Declared => judge.check_declared(),
-        Format::Trainer => judge.check_trainer(),
-        Format::Accelerate => judge.check_accelerate(),
-        Format::DeepSpeed => judge.check_deepspeed(),
-        Format::ShardedLightning => judge.check_sharded_lightning(),
-        Format::Distributed => judge.check_distributed_parts(),
-        Format::File => judge.check_file(),
-        Format::Unknown => judge.check_unknown(),
-    }
+pub(super) struct Judge<'a> {
+    pub(super) save: &'a Save<'a>,
+    pub(super) rules: &'a Rules,
+    pub(super) teams: &'a Teams,
+    /// Among the loose files, the program writes only one in each save.
+    pub(super) saves_single_files: bool,
 }
 
 impl<'a> Judge<'a> {
-    fn path(&self, name: &str) -> String {
-        paths::join(self.save.top.unwrap_or_default(), name)
+    pub(super) fn verdict(&self) -> Verdict {
+        self.check_closed()?;
+        self.check_members()?;
+        if let Some(marker) = self.rules.marker() {
+            return self.check_named_marker(marker);
+        }
+        if self.is_late_addition() {
+            return self.check_quiet();
+        }
+        match self.save.format {
+            Format::Declared => self.check_declared(),
+            Format::Trainer => self.check_trainer(),
+            Format::Accelerate => self.check_accelerate(),
+            Format::DeepSpeed => self.check_deepspeed(),
+            Format::ShardedLightning => self.check_sharded_lightning(),
+            Format::Distributed => self.check_distributed_parts(),
+            Format::File => self.check_file(),
+            Format::Unknown => self.check_unknown(),
+        }
     }
 
-    fn new_files(&self) -> impl Iterator<Item = (&'a str, &'a Version)> + '_ {
-        self.data.iter().copied().filter(|(_, version)| version.is_new)
+    /// Checks that each member's part is there, and is from the same save.
+    pub(super) fn check_members(&self) -> Verdict {
+        match self.save.data.iter().find(|(_, version)| version.source == Source::Lost) {
+            Some((path, lost)) => Err(Incomplete::Elsewhere((*path).to_owned(), lost.writer())),
+            None => self.teams.check(&self.save.data),
+        }
+    }
+
+    fn path(&self, name: &str) -> String {
+        paths::join(self.save.top().unwrap_or_default(), name)
+    }
+
+    /// Returns the files that must prove the save. Inherited ones count only without new ones.
+    fn new_files(&self) -> impl Iterator<Item = File<'a>> + use<'a> {
+        let data = &self.save.data;
+        let has_new = data.iter().any(|(_, version)| version.is_new());
+        data.iter()
+            .copied()
+            .filter(move |(_, it)| if has_new { it.is_new() } else { it.is_unstored })
     }
 
     /// Returns the file with this name, if this save has written it.
     fn require(&self, name: &str) -> Result<&'a Version, Incomplete> {
-        let written = self.save.file(name).filter(|version| version.is_new);
-        written.ok_or_else(|| Incomplete::Lacks(self.path(name)))
+        let path = self.path(name);
+        let found = self.new_files().find(|(own, _)| *own == path);
+        found.map(|(_, version)| version).ok_or(Incomplete::Lacks(path))
     }
 
     /// Whether the checkpoint is stored, and has only got further files. Callbacks write theirs
@@ -86,12 +83,12 @@ impl<'a> Judge<'a> {
             Format::Trainer | Format::Accelerate | Format::ShardedLightning | Format::Distributed
         );
         has_one_folder_for_each_save
-            && self.data.iter().any(|(_, version)| version.is_known)
+            && self.save.data.iter().any(|(_, version)| !version.is_unstored)
             && self.new_files().all(|(_, version)| !version.is_known)
     }
 
     fn check_closed(&self) -> Verdict {
-        for (path, version) in &self.data {
+        for (path, version) in self.save.data.iter().filter(|(_, it)| it.source != Source::Lost) {
             if version.signs.is_open {
                 return Err(Incomplete::Open((*path).to_owned()));
             }
@@ -103,63 +100,98 @@ impl<'a> Judge<'a> {
     }
 
     fn check_quiet(&self) -> Verdict {
-        match self.new_files().find(|(_, version)| !version.signs.is_quiet) {
+        match self.new_files().find(|(_, version)| !version.is_quiet()) {
             Some((path, _)) => Err(Incomplete::NotQuiet(path.to_owned())),
             None => Ok(()),
         }
     }
 
-    /// Checks that no file for which `is_covered` is true was written after the marker.
-    fn check_before(&self, marker: &Version, is_covered: impl Fn(&str) -> bool) -> Verdict {
-        for (path, version) in self.new_files().filter(|(path, _)| is_covered(path)) {
-            let clock_offset_ns = match (version.holder == marker.holder, version.signs.is_quiet) {
-                (true, _) => 0,
-                (false, false) => CLOCK_NOISE_NS,
-                (false, true) => CLOCK_OFFSET_NS_MAX,
+    /// Checks that no file for which `is_covered` is true was written after the markers. Each disk
+    /// may have one.
+    fn check_before(&self, markers: &[&Version], is_covered: impl Fn(&str) -> bool) -> Verdict {
+        // A copy of a folder writes the marker at any time.
+        let is_backdated = |marker: &&Version| {
+            marker.entry().changed_ns.saturating_sub(marker.entry().modified_ns) > BACKDATED_NS
+        };
+        let mut is_proven = !markers.iter().any(is_backdated);
+        let written = self.new_files().filter(|(_, version)| version.source != Source::Snapshot);
+        for file in written.filter(|(path, _)| is_covered(path)) {
+            let own = markers.iter().filter(|marker| marker.writer() == file.1.writer());
+            is_proven &= match own.max_by_key(|marker| marker.entry().changed_ns) {
+                Some(marker) => is_before_on_one_disk(file, marker)?,
+                None => self.is_before_on_another_disk(file, markers)?,
             };
-            if version.entry.modified_ns.saturating_sub(clock_offset_ns) > marker.entry.modified_ns
-            {
-                return Err(Incomplete::AfterMarker(path.to_owned()));
-            }
         }
-        Ok(())
+        if is_proven { Ok(()) } else { self.check_quiet() }
+    }
+
+    /// The times of two machines can't be compared, but their counts can. `check_members` has
+    /// compared those of the file and its sibling beside the marker.
+    fn is_before_on_another_disk(
+        &self,
+        (path, version): File<'_>,
+        markers: &[&Version],
+    ) -> Result<bool, Incomplete> {
+        let Some((writes, marker)) = version.writes.zip(markers.first()) else {
+            return Ok(names::is_in_step(path));
+        };
+        let family = names::family(path);
+        let is_sibling = |(other, beside): File<'_>| {
+            beside.writer() == marker.writer()
+                && beside.is_written()
+                && names::family(other) == family
+        };
+        match marker.writes {
+            None => Ok(names::is_in_step(path)),
+            Some(_) if writes == 1 || self.new_files().any(is_sibling) => Ok(true),
+            Some(marks) if writes > marks && !mutant::on("folder_teams_ignored") => {
+                Err(Incomplete::Mixed(path.to_owned(), "its marker".to_owned()))
+            }
+            Some(marks) => Ok(writes == marks),
+        }
     }
 
     /// Checks that each rank has written `PREFIX{rank}SUFFIX`.
     fn check_ranks(&self, prefix: &str, suffix: &str) -> Verdict {
-        let rank_of = |(path, _): (&str, &Version)| {
+        let rank_of = |(path, _): File<'_>| {
             paths::name(path).strip_prefix(prefix)?.strip_suffix(suffix)?.parse::<u32>().ok()
         };
         let highest = self.new_files().filter_map(rank_of).max().unwrap_or(0);
         for rank in 0..self.rules.writers().max(highest.saturating_add(1)) {
             self.require(&format!("{prefix}{rank}{suffix}"))?;
         }
-        // A program with its own launcher may have more ranks than have written so far.
+        self.check_no_further_rank()
+    }
+
+    /// A program with its own launcher may have more ranks than have written so far.
+    fn check_no_further_rank(&self) -> Verdict {
         if self.rules.ranks.is_none() { self.check_quiet() } else { Ok(()) }
     }
 
     fn check_named_marker(&self, name: &str) -> Verdict {
         let markers = self.new_files().filter(|(path, _)| self.rules.is_marker(path));
-        let newest = markers.max_by_key(|(_, version)| version.entry.modified_ns);
-        let (_, marker) = newest.ok_or_else(|| Incomplete::Lacks(self.path(name)))?;
-        self.check_before(marker, |_| true)
+        let markers = Vec::from_iter(markers.map(|(_, version)| version));
+        if markers.is_empty() {
+            return Err(Incomplete::LacksMarker(self.path(name)));
+        }
+        self.check_before(&markers, |_| true)
     }
 
     fn check_declared(&self) -> Verdict {
         if self.save.file(format::SAVING).is_some() {
             return Err(Incomplete::Lacks(self.path(format::COMPLETE)));
         }
-        self.check_before(self.require(format::COMPLETE)?, |_| true)
+        self.check_before(&[self.require(format::COMPLETE)?], |_| true)
     }
 
     /// Rank 0 writes its state last, but it doesn't wait for the random states of the others.
     fn check_trainer(&self) -> Verdict {
         let state = self.require("trainer_state.json")?;
-        if state.holder != Some(0) || state.signs.content != Content::Whole {
+        if state.writer() != 0 || state.signs.content != Content::Whole {
             return Err(Incomplete::Lacks(self.path("trainer_state.json")));
         }
         let is_random_state = |path: &str| paths::name(path).starts_with("rng_state");
-        let saves_only_models = !self.data.iter().any(|(path, _)| is_random_state(path));
+        let saves_only_models = !self.save.data.iter().any(|(path, _)| is_random_state(path));
         if saves_only_models || self.require("rng_state.pth").is_ok() {
             return Ok(());
         }
@@ -172,11 +204,16 @@ impl<'a> Judge<'a> {
         self.check_quiet()
     }
 
-    /// The save is the folder with `latest` and all tags. Rank 0 writes `latest` before the others
-    /// have finished.
+    /// The save is the folder with all tags. Rank 0 writes `latest` before the others have
+    /// finished, unless the program has turned that file off.
     fn check_deepspeed(&self) -> Verdict {
-        let latest = self.require("latest")?;
-        self.check_before(latest, |path| path.ends_with("_model_states.pt"))?;
+        match self.save.file("latest") {
+            Some(_) => {
+                let is_model = |path: &str| path.ends_with("_model_states.pt");
+                self.check_before(&[self.require("latest")?], is_model)?;
+            }
+            None => self.check_quiet()?,
+        }
         let is_shard = |path: &&str| format::is_zero_shard(paths::name(path));
         let shards: Vec<&str> = self.new_files().map(|(path, _)| path).filter(is_shard).collect();
         for tag in BTreeSet::from_iter(shards.iter().filter_map(|path| paths::parent(path))) {
@@ -185,16 +222,15 @@ impl<'a> Judge<'a> {
                 return Err(Incomplete::Lacks(format!("the shard of a rank in {tag}")));
             }
         }
-        if self.rules.ranks.is_none() { self.check_quiet() } else { Ok(()) }
+        self.check_no_further_rank()
     }
 
     fn check_sharded_lightning(&self) -> Verdict {
         self.check_distributed_parts()?;
-        self.check_before(self.require("meta.pt")?, |_| true)
+        self.check_before(&[self.require("meta.pt")?], |_| true)
     }
 
-    /// Checks each folder of `torch.distributed.checkpoint` in this save. The old `.metadata` stays
-    /// while the shards are overwritten.
+    /// Checks each folder of `torch.distributed.checkpoint` in this save.
     fn check_distributed_parts(&self) -> Verdict {
         let is_shard = |path: &str| format::is_distributed_shard(paths::name(path));
         let mut folders = BTreeSet::new();
@@ -202,50 +238,64 @@ impl<'a> Judge<'a> {
             folders.extend(paths::parent(path));
         }
         if self.save.format != Format::Unknown {
-            folders.extend(self.save.top);
+            folders.extend(self.save.top());
         }
         for folder in folders {
             let is_own_shard = |path: &str| is_shard(path) && paths::parent(path) == Some(folder);
-            let marker_path = paths::join(folder, ".metadata");
-            let marker = self.new_files().find(|(path, _)| *path == marker_path);
-            let (_, marker) = marker.ok_or(Incomplete::Lacks(marker_path))?;
-            let is_old_shard =
-                |(path, version): &&(&str, &Version)| is_own_shard(path) && !version.is_new;
-            if let Some((path, _)) = self.data.iter().find(is_old_shard) {
-                return Err(Incomplete::Lacks((*path).to_owned()));
+            let new = BTreeSet::from_iter(self.new_files().map(|(path, _)| path));
+            let mut shards = self.save.data.iter().filter(|(path, _)| is_own_shard(path));
+            if let Some((old, _)) = shards.find(|(path, _)| !new.contains(path)) {
+                return Err(Incomplete::Lacks((*old).to_owned()));
             }
-            self.check_before(marker, is_own_shard)?;
+            self.check_metadata(folder, &is_own_shard)?;
         }
         Ok(())
     }
 
+    /// The old `.metadata` stays while the shards are overwritten. Without collectives, each rank
+    /// writes its own.
+    fn check_metadata(&self, folder: &str, is_own_shard: &dyn Fn(&str) -> bool) -> Verdict {
+        let find = |name: &str| {
+            let path = paths::join(folder, name);
+            let found = self.new_files().find(|(own, _)| *own == path);
+            found.map(|(_, version)| version).ok_or(Incomplete::Lacks(path))
+        };
+        if find("__0.metadata").is_err() {
+            return self.check_before(&[find(".metadata")?], is_own_shard);
+        }
+        let rank_of = |path: &str| format::rank_of_distributed_shard(paths::name(path));
+        let highest = self.new_files().filter_map(|(path, _)| rank_of(path)).max().unwrap_or(0);
+        for rank in 0..self.rules.writers().max(highest.saturating_add(1)) {
+            let is_covered = |path: &str| is_own_shard(path) && rank_of(path) == Some(rank);
+            self.check_before(&[find(&format!("__{rank}.metadata"))?], is_covered)?;
+        }
+        self.check_no_further_rank()
+    }
+
     fn check_file(&self) -> Verdict {
-        let is_whole = self.data.iter().all(|(_, version)| version.signs.content == Content::Whole);
+        let is_whole = self.new_files().all(|(_, version)| version.signs.content == Content::Whole);
         if is_whole { Ok(()) } else { self.check_quiet() }
     }
 
     fn check_unknown(&self) -> Verdict {
-        if self.saves_single_files() {
+        let is_single = match self.save.place {
+            Place::Tree(_) => false,
+            Place::Best => self.save.data.len() == 1,
+            Place::Step(..) | Place::Rest => self.saves_single_files,
+        };
+        if is_single {
             return self.check_file();
         }
         self.check_distributed_parts()?;
         self.check_quiet()
     }
+}
 
-    /// A program that saves twice without touching another file needs no other. It may overwrite
-    /// its file, or number it. A best model is no part of a save.
-    fn saves_single_files(&self) -> bool {
-        let written = self.data.iter().filter(|(_, version)| version.holder.is_some());
-        let (best, others): (Vec<&(&str, &Version)>, Vec<_>) =
-            written.partition(|(path, _)| paths::has_word(path, &["best"]));
-        match (if others.is_empty() { best } else { others }).as_slice() {
-            [] => false,
-            [(_, only)] => only.signs.is_rewritten,
-            [(first, _), later @ ..] => {
-                let series = paths::series(first);
-                paths::counts_steps(first)
-                    && later.iter().all(|(path, _)| paths::series(path) == series)
-            }
-        }
+/// A file that is later only by its ctime is from a copy of the folder. That proves nothing.
+fn is_before_on_one_disk((path, version): File<'_>, marker: &Version) -> Result<bool, Incomplete> {
+    let is_later = version.entry().modified_ns > marker.entry().modified_ns;
+    match version.precedes(marker) {
+        false if is_later => Err(Incomplete::AfterMarker(path.to_owned())),
+        is_before => Ok(is_before),
     }
 }

@@ -38,10 +38,10 @@ pub fn entry_of_file(file: &File) -> io::Result<Entry> {
     Ok(entry_of(Kind::File { bytes: metadata.len() }, &metadata))
 }
 
-/// Reads a chunk of a file. `index` counts from 0. Beyond the end of the file, a chunk is empty.
-pub fn read_chunk(file: &File, index: u64) -> io::Result<Vec<u8>> {
+/// Reads a chunk of the first `total_bytes` of a file. `index` counts from 0.
+pub fn read_chunk(file: &File, index: u64, total_bytes: u64) -> io::Result<Vec<u8>> {
     let offset = index.saturating_mul(CHUNK_BYTES);
-    let bytes = file.metadata()?.len().saturating_sub(offset).min(CHUNK_BYTES);
+    let bytes = total_bytes.saturating_sub(offset).min(CHUNK_BYTES);
     let mut chunk = vec![0; bytes as usize];
     file.read_exact_at(&mut chunk, offset)?;
     Ok(chunk)

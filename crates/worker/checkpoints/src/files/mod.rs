@@ -5,11 +5,12 @@
 
 pub mod chunks;
 mod content;
+mod journal;
+pub mod local_disk;
 pub mod open_files;
-pub mod reads;
+mod pickles;
 pub mod restore;
 pub mod scan;
-pub mod tracker;
 
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,6 @@
-//! Makes a folder equal to a snapshot, and keeps the files that are right already.
+//! Carries out the restore that `core::restore` plans.
 //!
-//! Call `prepare`. Then `create` each file that it returns, and write its chunks. Then call
+//! Call `prepare`. Then `create` each of the `missing` files, and write its chunks. Then call
 //! `finish`. `run` does all that.
 
 use std::fs::{self, File, Permissions};
@@ -15,52 +15,66 @@ use super::scan::{NS_PER_S, locate, scan};
 use crate::core::listing::{Entry, Kind};
 use crate::core::manifest::{Chunk, Manifest, Stored};
 use crate::core::paths;
+use crate::core::restore::{Steps, Storage, plan};
 
 pub struct Restore<'a> {
     /// Where the checkpoint folder goes.
     pub root: &'a Path,
+    /// Its variants don't count.
     pub manifest: &'a Manifest,
-    /// Paths that the snapshot doesn't have stay. Otherwise they are deleted.
-    pub keeps_others: bool,
+    pub storage: Storage<'a>,
 }
 
-impl<'a> Restore<'a> {
+impl Restore<'_> {
     /// Restores the snapshot. `download` appends a chunk to a file.
     pub fn run<E: From<io::Error>>(
         &self,
         mut download: impl FnMut(&Chunk, &mut File) -> Result<(), E>,
     ) -> Result<(), E> {
-        for (path, stored) in self.prepare()? {
+        let steps = self.prepare()?;
+        for (path, stored) in missing(&steps) {
             let mut file = self.create(path)?;
             stored.chunks.iter().try_for_each(|chunk| download(chunk, &mut file))?;
         }
-        Ok(self.finish()?)
+        Ok(self.finish(&steps)?)
     }
 
-    /// Deletes what is wrong, and creates folders and links. Returns the files that are missing.
-    pub fn prepare(&self) -> io::Result<Vec<(&'a str, &'a Stored)>> {
-        let mut present = scan(self.root)?;
-        // The content of a folder comes first.
-        for (path, entry) in present.clone().iter().rev() {
-            if !self.is_right(path, entry) {
-                remove(&locate(self.root, path), entry)?;
-                present.remove(path);
-            }
+    /// Removes what is in the way, and creates folders and links.
+    pub fn prepare(&self) -> io::Result<Steps> {
+        let has_content = |path: &str, stored: &Stored| {
+            has_chunks(&locate(self.root, path), &stored.chunks).unwrap_or(false)
+        };
+        let steps = plan(&scan(self.root)?, self.manifest, self.storage, &has_content);
+        steps.set_aside.iter().try_for_each(|path| self.set_aside(path))?;
+        for (path, entry) in &steps.delete {
+            remove(&locate(self.root, path), entry)?;
         }
         if let Some(above) = self.root.parent() {
             fs::create_dir_all(above)?;
         }
-        let mut missing = Vec::new();
-        for (path, stored) in &self.manifest.entries {
+        for (path, stored) in &steps.create {
             let location = locate(self.root, path);
             match &stored.entry.kind {
-                _ if present.contains_key(path) => {}
                 Kind::Folder => fs::create_dir(location)?,
                 Kind::Link { target } => symlink(self.link_target(path, target), location)?,
-                Kind::File { .. } => missing.push((path.as_str(), stored)),
+                Kind::File { .. } => {}
             }
         }
-        Ok(missing)
+        Ok(steps)
+    }
+
+    /// Returns the folder for the files that were in the way. It is beside the root.
+    pub fn aside(&self) -> PathBuf {
+        self.root.with_added_extension("raftgrid-aside")
+    }
+
+    fn set_aside(&self, path: &str) -> io::Result<()> {
+        let name = if path.is_empty() { "file" } else { path };
+        let numbered = (1..).map(|number: u64| self.aside().join(number.to_string()).join(name));
+        let mut free = numbered.filter(|target| target.symlink_metadata().is_err());
+        let target = free.next().unwrap_or_default();
+        fs::create_dir_all(target.parent().unwrap_or(&target))?;
+        fs::rename(locate(self.root, path), target)
     }
 
     /// Creates one of the missing files.
@@ -70,8 +84,8 @@ impl<'a> Restore<'a> {
 
     /// Sets permissions and times. A `Trainer` deletes its checkpoints by the times of their
     /// folders.
-    pub fn finish(&self) -> io::Result<()> {
-        for (path, Stored { entry, .. }) in self.manifest.entries.iter().rev() {
+    pub fn finish(&self, steps: &Steps) -> io::Result<()> {
+        for (path, entry) in &steps.stamp {
             let location = locate(self.root, path);
             // The next restore must be able to read a file, and to change a folder.
             let mode = match entry.kind {
@@ -92,16 +106,6 @@ impl<'a> Restore<'a> {
         Ok(())
     }
 
-    fn is_right(&self, path: &str, entry: &Entry) -> bool {
-        let Some(stored) = self.manifest.entries.get(path) else { return self.keeps_others };
-        let has_chunks = || has_chunks(&locate(self.root, path), &stored.chunks).unwrap_or(false);
-        match entry.kind {
-            Kind::Folder => stored.entry.kind == Kind::Folder,
-            Kind::File { .. } => stored.entry.kind == entry.kind && has_chunks(),
-            Kind::Link { .. } => false,
-        }
-    }
-
     /// An absolute link into the folder becomes a relative one if the folder is somewhere else now.
     fn link_target(&self, path: &str, target: &str) -> PathBuf {
         let old_root = Path::new(&self.manifest.root);
@@ -115,14 +119,20 @@ impl<'a> Restore<'a> {
     }
 }
 
+/// Returns the files that must be downloaded.
+pub fn missing(steps: &Steps) -> impl Iterator<Item = &(String, Stored)> {
+    steps.create.iter().filter(|(_, stored)| stored.entry.file_bytes().is_some())
+}
+
 fn has_chunks(location: &Path, chunks: &[Chunk]) -> io::Result<bool> {
     let file = open_regular(location)?;
+    let bytes = file.metadata()?.len();
     for (index, chunk) in (0..).zip(chunks) {
-        if sha256(&read_chunk(&file, index)?) != chunk.sha256 {
+        if sha256(&read_chunk(&file, index, bytes)?) != chunk.sha256 {
             return Ok(false);
         }
     }
-    Ok(true)
+    Ok(!chunks.is_empty() || bytes == 0)
 }
 
 /// A folder may still have sockets and pipes, which a scan doesn't list.

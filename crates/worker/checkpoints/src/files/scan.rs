@@ -44,7 +44,7 @@ pub fn scan(root: &Path) -> io::Result<BTreeMap<String, Entry>> {
 }
 
 /// Returns `None` for sockets, pipes and devices, which have no content.
-fn describe(root: &Path, location: &Path) -> io::Result<Option<(String, Entry)>> {
+pub(super) fn describe(root: &Path, location: &Path) -> io::Result<Option<(String, Entry)>> {
     let metadata = fs::symlink_metadata(location)?;
     let kind = if metadata.is_file() {
         Kind::File { bytes: metadata.len() }

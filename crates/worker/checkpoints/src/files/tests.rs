@@ -1,21 +1,26 @@
 //! Follows and restores real folders.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use raftgrid_proto::v1::CheckpointSpec;
 use tempfile::TempDir;
 
 use super::chunks::sha256;
+use super::local_disk::LocalDisk;
 use super::open_files::open_for_writing;
-use super::reads::ReadWatch;
 use super::restore::Restore;
 use super::scan::{locate, scan};
-use super::tracker::{Moment, Tracker};
 use crate::core::listing::{Content, Listing};
 use crate::core::manifest::{Chunk, Manifest, Stored};
+use crate::core::member::{Member, Moment};
+use crate::core::messages::{Program, Start};
+use crate::core::record::Record;
+use crate::core::restore::Storage;
+use crate::core::rules::Rules;
 
 const QUIET_MS: u64 = 10;
 /// A first entry, and a last record without a comment.
@@ -45,25 +50,55 @@ fn snapshot(root: &Path) -> (Manifest, Vec<Vec<u8>>) {
             chunks.push(Chunk { artifact_id: store.len() as u64, sha256: sha256(&bytes) });
             store.push(bytes);
         }
-        manifest.entries.insert(path, Stored { entry, chunks });
+        manifest.entries.insert(path, Stored { chunks, ..Stored::new(entry, 0, 1) });
     }
     (manifest, store)
 }
 
 /// Returns how many chunks it has downloaded.
-fn restore(root: &Path, (manifest, store): &(Manifest, Vec<Vec<u8>>)) -> usize {
+fn restore(root: &Path, stored: &(Manifest, Vec<Vec<u8>>)) -> usize {
+    restore_on(Storage::Private, root, stored)
+}
+
+fn restore_on(
+    storage: Storage<'_>,
+    root: &Path,
+    (manifest, store): &(Manifest, Vec<Vec<u8>>),
+) -> usize {
     let mut downloads = 0;
     let download = |chunk: &Chunk, file: &mut File| -> io::Result<()> {
         downloads += 1;
         file.write_all(&store[chunk.artifact_id as usize])
     };
-    Restore { root, manifest, keeps_others: false }.run(download).expect("writable");
+    Restore { root, manifest, storage }.run(download).expect("writable");
     downloads
 }
 
-fn look(tracker: &mut Tracker, now_ms: u64, can_be_quiet: bool) -> Listing {
-    let moment = Moment { now_ms, wall_ns: i64::MAX, can_be_quiet };
-    tracker.look(moment, &BTreeSet::new()).expect("readable")
+fn rules() -> Rules {
+    let spec = CheckpointSpec { quiet_ms: QUIET_MS, ..CheckpointSpec::default() };
+    Rules::new(&spec, 1, None).expect("no globs")
+}
+
+fn files(root: &Path) -> Vec<String> {
+    let all = scan(root).expect("readable").into_iter();
+    all.filter(|(_, entry)| entry.file_bytes().is_some()).map(|(path, _)| path).collect()
+}
+
+struct Tracker(Member, LocalDisk);
+
+impl Tracker {
+    fn start(root: &Path, given: &Manifest) -> Self {
+        let mut disk = LocalDisk::watched(root.to_owned()).expect("Linux has inotify");
+        let member = Member::start(&mut disk, 0, given, Start::default(), &rules());
+        Self(member.expect("readable"), disk)
+    }
+}
+
+fn look(Tracker(member, disk): &mut Tracker, now_ms: u64, can_be_quiet: bool) -> Listing {
+    let moment = Moment { now_ms, can_be_quiet };
+    member.may_have_open_files(disk, now_ms, None).expect("readable");
+    member.look(disk, moment, Program::Running, &BTreeSet::new()).expect("readable");
+    member.report().listing.clone()
 }
 
 #[test]
@@ -100,7 +135,7 @@ fn a_listing_has_only_changes_and_remembers_deleted_folders() {
     let (_outer, root) = folder(&["given/a", "given/b"]);
     let (given, _) = snapshot(&root);
     write(&root, "with-the-code", b"");
-    let mut tracker = Tracker::start(root.clone(), &given, QUIET_MS).expect("readable");
+    let mut tracker = Tracker::start(&root, &given);
     write(&root, "step-1/a", b"");
     let listing = look(&mut tracker, 0, true);
     assert!(listing.written["with-the-code"].signs.is_inherited);
@@ -113,18 +148,19 @@ fn a_listing_has_only_changes_and_remembers_deleted_folders() {
 #[test]
 fn a_file_is_quiet_only_while_its_program_runs() {
     let (_outer, root) = folder(&[]);
-    let mut tracker = Tracker::start(root.clone(), &Manifest::default(), QUIET_MS).expect("empty");
+    let mut tracker = Tracker::start(&root, &Manifest::default());
     write(&root, "a", b"");
     let moments = [(0, true), (QUIET_MS - 1, true), (QUIET_MS, false), (QUIET_MS, true)];
-    let quiet =
-        moments.map(|(now_ms, runs)| look(&mut tracker, now_ms, runs).written["a"].signs.is_quiet);
+    let quiet = moments.map(|(now_ms, runs)| {
+        look(&mut tracker, now_ms, runs).written["a"].signs.quiet_at.is_some()
+    });
     assert_eq!(quiet, [false, false, false, true]);
 }
 
 #[test]
 fn an_archive_without_its_end_is_torn() {
     let (_outer, root) = folder(&[]);
-    let mut tracker = Tracker::start(root.clone(), &Manifest::default(), QUIET_MS).expect("empty");
+    let mut tracker = Tracker::start(&root, &Manifest::default());
     let files: [(&str, &[u8], Content); 5] = [
         ("whole.pt", ZIP, Content::Whole),
         ("torn.pt", &ZIP[..ZIP.len() - 1], Content::Torn),
@@ -139,13 +175,102 @@ fn an_archive_without_its_end_is_torn() {
 }
 
 #[test]
-fn remnants_are_deleted_unless_they_were_written_later() {
+fn writes_are_counted_also_between_two_looks_and_in_a_folder_that_is_renamed() {
     let (_outer, root) = folder(&[]);
-    let tracker = Tracker::start(root.clone(), &Manifest::default(), QUIET_MS).expect("empty");
-    write(&root, "old/a", b"");
-    write(&root, "again/a", b"");
-    tracker.delete_remnants(&BTreeMap::from([("old".into(), i64::MAX), ("again".into(), 0)]));
-    assert!(scan(&root).expect("readable").keys().eq(["", "again", "again/a"]));
+    fs::create_dir_all(&root).expect("writable");
+    let mut tracker = Tracker::start(&root, &Manifest::default());
+    for step in ["step-1", "step-2"] {
+        write(&root, "tmp/shard", b"x");
+        fs::rename(root.join("tmp"), root.join(step)).expect("writable");
+        look(&mut tracker, 0, true);
+    }
+    for _ in 0..3 {
+        File::options().create(true).append(true).open(root.join("last")).expect("writable");
+        write(&root, "last", b"x");
+        write(&root, "part", b"x");
+        fs::rename(root.join("part"), root.join("marker")).expect("writable");
+    }
+    let written = look(&mut tracker, 0, true).written;
+    let counts = ["step-1/shard", "step-2/shard", "last", "marker"].map(|it| written[it].writes);
+    assert_eq!(counts, [1, 2, 3, 3].map(Some));
+    assert_eq!(written["step-2"].origin.as_ref().map(|it| it.path.as_str()), Some("tmp"));
+}
+
+#[test]
+fn a_copy_of_a_folder_has_its_times_and_its_bytes() {
+    let (_outer, root) = folder(&[]);
+    let mut tracker = Tracker::start(&root, &Manifest::default());
+    for (path, bytes) in [("last/a", b"1"), ("best/a", b"1"), ("other/a", b"2")] {
+        write(&root, path, bytes);
+        let file = File::options().write(true).open(root.join(path)).expect("writable");
+        file.set_modified(std::time::UNIX_EPOCH).expect("ours");
+        drop(file);
+        look(&mut tracker, 0, true);
+    }
+    let written = look(&mut tracker, 0, true).written;
+    assert_eq!(
+        ["last", "best", "other"].map(|it| written[it].origin.is_some()),
+        [false, true, false]
+    );
+}
+
+#[test]
+fn settings_are_read_from_the_pickle_of_torch_save() {
+    let (_outer, root) = folder(&[]);
+    let mut tracker = Tracker::start(&root, &Manifest::default());
+    let loads = b"X\x16\0\0\0load_best_model_at_endq\x07\x88";
+    write(&root, "a/training_args.bin", loads);
+    write(
+        &root,
+        "b/training_args.bin",
+        &[&loads[..], b"X\x11\0\0\0save_on_each_noder....\x88"].concat(),
+    );
+    write(&root, "last.ckpt", b"X\x0f\0\0\0best_model_pathq\x01X\x0a\0\0\0out/3.ckptq\x02");
+    let written = look(&mut tracker, 0, true).written;
+    assert!(written["a/training_args.bin"].signs.loads_best);
+    assert!(!written["b/training_args.bin"].signs.loads_best);
+    assert_eq!(written["last.ckpt"].signs.best.as_deref(), Some("3.ckpt"));
+}
+
+#[test]
+fn a_restore_at_an_absolute_path_deletes_only_the_job_s_own_saves() {
+    let (_outer, root) = folder(&["step-1/a.pt", "last.pt"]);
+    let mut stored = snapshot(&root);
+    stored.0.newest = Some("step-1".to_owned());
+    for path in ["step-2/a.pt", "last.pt", "during.md", "export/during.pt"] {
+        write(&root, path, b"while the job runs");
+    }
+    let record = Record::default().updated(&scan(&root).expect("readable"), false);
+    for path in ["step-3/a.pt", "later.md"] {
+        write(&root, path, b"after the last look");
+    }
+    restore_on(Storage::Local(&record), &root, &stored);
+    assert_eq!(
+        files(&root),
+        ["during.md", "export/during.pt", "last.pt", "later.md", "step-1/a.pt"]
+    );
+    assert_eq!(files(&root.with_file_name("out.raftgrid-aside")), ["1/step-3/a.pt"]);
+
+    let record = record.updated(&scan(&root).expect("readable"), true);
+    write(&root, "step-9/a.pt", b"of a person");
+    write(&root, "last.pt", b"of a person");
+    assert_eq!(restore_on(Storage::Local(&record), &root, &stored), 0);
+    assert!(root.join("step-9/a.pt").exists());
+}
+
+#[test]
+fn a_checkpoint_that_a_person_has_deleted_returns_only_if_no_other_is_left() {
+    let (_outer, root) = folder(&["step-1/state.pt", "step-2/state.pt"]);
+    let (mut given, _) = snapshot(&root);
+    given.newest = Some("step-2".to_owned());
+    let record = Record::default().updated(&scan(&root).expect("readable"), true);
+    for (deleted, newest) in [("step-2", "step-1"), ("step-1", "step-2")] {
+        fs::remove_dir_all(root.join(deleted)).expect("writable");
+        for storage in [Storage::Local(&record), Storage::Shared(&record, "")] {
+            let wanted = storage.wanted(&mut LocalDisk::idle(root.clone()), &given, &rules());
+            assert_eq!(wanted.expect("readable").newest.as_deref(), Some(newest));
+        }
+    }
 }
 
 #[test]
@@ -159,13 +284,17 @@ fn only_files_that_are_open_for_writing_are_found() {
 #[test]
 fn to_overwrite_a_checkpoint_or_to_read_a_log_is_not_to_resume() {
     let (_outer, root) = folder(&["first.pt", "second.pt", "third.pt", "train.log"]);
-    let mut watch = ReadWatch::start(&root).expect("Linux has inotify");
+    let mut tracker = Tracker::start(&root, &snapshot(&root).0);
+    let mut has_resumed = || {
+        look(&mut tracker, 0, true);
+        tracker.0.report().has_resumed
+    };
     write(&root, "first.pt", b"new");
     fs::rename(root.join("third.pt"), root.join("previous.pt")).expect("writable");
     for name in ["first.pt", "previous.pt", "train.log"] {
         fs::read(root.join(name)).expect("readable");
     }
-    assert!(!watch.has_read());
+    assert!(!has_resumed());
     let _mapped = File::open(root.join("second.pt")).expect("readable");
-    assert!(watch.has_read());
+    assert!(has_resumed());
 }

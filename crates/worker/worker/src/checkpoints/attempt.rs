@@ -2,7 +2,9 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
+use raftgrid_proto::exit_code;
 use raftgrid_proto::v1::{
     CheckpointSpec, CheckpointUpdate_oneof_kind as Update, Task, UpdateCheckpointsResponse,
 };
@@ -10,9 +12,11 @@ use raftgrid_proto::v1::{
 use crate::control_plane::{ControlPlane, ControlPlaneError, control_plane_of};
 use crate::executor::LeaseId;
 use crate::files::logs::AttemptLog;
+use crate::files::workspace;
 use crate::machine::task_user::{TaskUser, act_as};
 use crate::process::control::Control;
 use crate::process::output::one_line;
+use crate::process::task_data::SetupError;
 use crate::sandbox::View;
 use crate::shared::Shared;
 
@@ -58,6 +62,45 @@ impl<'a> CheckpointAttempt<'a> {
         self.shared.control_plane.update_checkpoints(self.lease, update)
     }
 
+    /// Returns the snapshot to restore.
+    pub(super) fn begin(&self) -> Result<UpdateCheckpointsResponse, SetupError> {
+        self.control.retry(|| match self.update(Update::begin(true)) {
+            Err(ControlPlaneError::Precondition(why)) => Ok(Err(refusal(why))),
+            answer => answer.map(Ok),
+        })?
+    }
+
+    /// Deletes what no attempt needs, until `bytes` fit on the disk.
+    pub(super) fn make_room(&self, bytes: u64) {
+        workspace::prune(&self.shared.config.checkpoint_dir, bytes);
+        self.shared.free_space(bytes, None);
+    }
+
+    /// Repeats a step with the other members until it returns something. The job says if the
+    /// cluster is too full for their messages.
+    pub(super) fn wait_for<T>(
+        &self,
+        pause: Duration,
+        mut step: impl FnMut() -> Result<Option<T>, ControlPlaneError>,
+    ) -> Result<T, SetupError> {
+        let mut has_warned = false;
+        loop {
+            let mut warn = |error: &ControlPlaneError| {
+                if matches!(error, ControlPlaneError::Full(_))
+                    && !std::mem::replace(&mut has_warned, true)
+                {
+                    self.warn(format!("the gang waits for its start: {error}"));
+                }
+            };
+            if let Some(result) = self.control.retry(|| step().inspect_err(&mut warn))? {
+                return Ok(result);
+            }
+            if !self.control.pause(pause) {
+                return Err(SetupError::new(exit_code::CANCELLED, "stopped before it was started"));
+            }
+        }
+    }
+
     /// Adds a line to the task's log.
     pub(super) fn say(&self, text: &str) {
         self.log.append(format!("[raftgrid: {}]\n", one_line(text)).as_bytes());
@@ -74,4 +117,9 @@ impl<'a> CheckpointAttempt<'a> {
         self.say(&reason);
         !self.update(Update::refusal(reason)).is_err_and(|error| error.retryable())
     }
+}
+
+/// Returns an error after which the task isn't tried again.
+pub(super) fn refusal(reason: String) -> SetupError {
+    SetupError::new(exit_code::USAGE, reason)
 }

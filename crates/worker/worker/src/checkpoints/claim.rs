@@ -13,6 +13,7 @@ use raftgrid_proto::exit_code;
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 
+use super::attempt::CheckpointAttempt;
 use crate::process::control::Control;
 use crate::process::task_data::{SetupError, os_error};
 
@@ -29,6 +30,12 @@ pub(super) struct Claim {
     pub(super) storage: String,
     /// The workers that have used it.
     pub(super) nodes: BTreeSet<String>,
+    /// The members of that attempt that use it.
+    #[serde(default)]
+    pub(super) members: u32,
+    /// The checkpoint from which they resume.
+    #[serde(default)]
+    pub(super) newest: Option<String>,
 }
 
 /// The file of a claim, locked until it is dropped.
@@ -73,5 +80,16 @@ impl ClaimFile {
         let bytes = serde_json::to_vec(claim).expect("it has only text and numbers");
         let written = self.0.write_all_at(&bytes, 0).and_then(|()| self.0.sync_data());
         written.map_err(os_error("claim the checkpoint folder"))
+    }
+}
+
+impl Claim {
+    /// Whether another member has prepared the folder for this attempt.
+    pub(super) fn is_prepared(&self, attempt: CheckpointAttempt<'_>) -> Result<bool, SetupError> {
+        // A cluster that was restored from a backup has lower epochs again. So it decides.
+        if self.epoch > attempt.lease.epoch {
+            attempt.begin()?;
+        }
+        Ok(self.epoch == attempt.lease.epoch)
     }
 }

@@ -1,9 +1,8 @@
 //! Runs the coordinator on the first member, and carries out its actions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use raftgrid_checkpoints::core::coordinator::{Action, Coordinator};
-use raftgrid_checkpoints::core::manifest::Manifest;
+use raftgrid_checkpoints::core::coordinator::{Action, Commit, Coordinator};
 use raftgrid_checkpoints::core::messages::{Plan, Report};
 use raftgrid_checkpoints::core::paths;
 use raftgrid_os::clock::boottime_ms;
@@ -20,7 +19,6 @@ pub(super) struct Coordination<'a> {
     attempt: CheckpointAttempt<'a>,
     coordinator: Coordinator,
     store: ChunkStore,
-    reports: BTreeMap<u32, Report>,
     notes: BTreeSet<String>,
     /// The warning that the cluster has.
     warning: Option<String>,
@@ -37,7 +35,6 @@ impl<'a> Coordination<'a> {
             attempt,
             coordinator,
             store,
-            reports: BTreeMap::new(),
             notes: BTreeSet::new(),
             warning: None,
             has_refused: false,
@@ -54,9 +51,9 @@ impl<'a> Coordination<'a> {
         if self.has_refused {
             return Err(ControlPlaneError::StaleLease("the task was refused".to_owned()));
         }
-        self.reports.insert(0, own.clone());
-        mailbox.read_reports(&mut self.reports)?;
-        for action in self.coordinator.step(boottime_ms(), &self.reports, lost) {
+        mailbox.read_reports(|rank, report| self.coordinator.receive(rank, report))?;
+        self.coordinator.receive(0, own);
+        for action in self.coordinator.step(boottime_ms(), lost) {
             self.act(action);
         }
         let Some(plan) = self.coordinator.plan() else { return Ok(None) };
@@ -65,20 +62,19 @@ impl<'a> Coordination<'a> {
 
     fn act(&mut self, action: Action) {
         match action {
-            Action::Commit { manifest, has_new_checkpoint } => {
-                match self.commit(&manifest, has_new_checkpoint) {
-                    Ok(()) => self.coordinator.committed(manifest),
-                    // No later snapshot can be smaller.
-                    Err(ControlPlaneError::Invalid(why)) if self.coordinator.is_final() => {
-                        self.act(Action::Refuse(format!("failed to store the folder: {why}")));
-                    }
-                    Err(error) => {
-                        let warning =
-                            self.coordinator.not_committed(boottime_ms(), &error.to_string());
-                        self.act(warning);
-                    }
+            Action::Commit(commit) => match self.commit(&commit) {
+                Ok(()) => self.coordinator.committed(commit),
+                // No later snapshot can be smaller.
+                Err(ControlPlaneError::Invalid(why)) if commit.is_final => {
+                    self.act(Action::Refuse(format!("failed to store the folder: {why}")));
                 }
-            }
+                Err(error) => {
+                    let warning = self.coordinator.not_committed(boottime_ms(), &error.to_string());
+                    self.act(warning);
+                }
+            },
+            // If this fails, the next commit deletes the chunks.
+            Action::Discard => drop(self.attempt.update(Update::discard(true))),
             Action::Warn(text) if self.warning.as_ref() != Some(&text) => {
                 self.warning = Some(text.clone());
                 self.attempt.warn(text);
@@ -93,11 +89,8 @@ impl<'a> Coordination<'a> {
         }
     }
 
-    fn commit(
-        &mut self,
-        manifest: &Manifest,
-        has_new_checkpoint: bool,
-    ) -> Result<(), ControlPlaneError> {
+    fn commit(&mut self, commit: &Commit) -> Result<(), ControlPlaneError> {
+        let Commit { ref manifest, has_new_checkpoint, is_final } = *commit;
         let chunk_artifacts = Vec::from_iter(manifest.chunk_ids());
         if chunk_artifacts.len() > SNAPSHOT_CHUNKS_MAX {
             return Err(ControlPlaneError::Invalid(format!(
@@ -109,6 +102,7 @@ impl<'a> Coordination<'a> {
             chunk_artifacts,
             newest: manifest.newest.as_deref().map(paths::shown).unwrap_or_default().to_owned(),
             has_new_checkpoint,
+            is_final,
             ..SnapshotCommit::default()
         };
         let status = self.attempt.update(Update::commit(commit))?.take_status();

@@ -18,6 +18,7 @@ use crate::executor::LeaseId;
 use crate::limits::LISTING_BYTES_PER_MS;
 
 const PLAN: &str = "plan";
+const FIRST_PLACE: &str = "first-place";
 
 pub(super) struct Mailbox {
     control_plane: Arc<dyn ControlPlane>,
@@ -69,22 +70,33 @@ impl Mailbox {
         self.receive(PLAN)
     }
 
-    /// Replaces the reports that have changed.
+    /// Says that rank 0 has its working folder. Returns whether the others can read that.
+    pub(super) fn send_first_place(&mut self) -> Result<bool, ControlPlaneError> {
+        if self.members == 1 { Ok(true) } else { self.send(FIRST_PLACE, &()) }
+    }
+
+    pub(super) fn first_place(&self) -> Result<Option<()>, ControlPlaneError> {
+        self.receive(FIRST_PLACE)
+    }
+
+    /// Passes the reports that have changed to `receive`, in the order in which they were sent.
     pub(super) fn read_reports(
         &mut self,
-        reports: &mut BTreeMap<u32, Report>,
+        mut receive: impl FnMut(u32, &Report),
     ) -> Result<(), ControlPlaneError> {
         if self.members == 1 {
             return Ok(());
         }
-        for key in self.control_plane.list_keys(&self.prefix)? {
+        let mut keys = self.control_plane.list_keys(&self.prefix)?;
+        keys.sort_by_key(|key| key.revision);
+        for key in keys {
             let name = key.key.strip_prefix(&self.prefix).unwrap_or_default();
             let Some(rank) = name.parse().ok().filter(|rank| (1..self.members).contains(rank))
             else {
                 continue;
             };
             if self.revisions.get(&rank) != Some(&key.revision) {
-                reports.extend(self.receive(name)?.map(|report| (rank, report)));
+                self.receive(name)?.inspect(|report| receive(rank, report));
                 self.revisions.insert(rank, key.revision);
             }
         }

@@ -1,25 +1,26 @@
 //! Follows the checkpoint folder of one attempt, from before its program starts until its last
 //! snapshot is stored.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
+use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError};
+use parking_lot::Mutex;
 use raftgrid_checkpoints::core::coordinator::Coordinator;
-use raftgrid_checkpoints::core::messages::{Answer, End, Order, Plan, Program, Report, Upload};
+use raftgrid_checkpoints::core::member::{self, Duty, Moment};
+use raftgrid_checkpoints::core::messages::{End, Plan, Program, Upload, Wanted};
+use raftgrid_checkpoints::files::local_disk::LocalDisk;
 use raftgrid_checkpoints::files::open_files::open_for_writing;
-use raftgrid_checkpoints::files::reads::ReadWatch;
-use raftgrid_checkpoints::files::tracker::{Moment, Tracker};
-use raftgrid_os::clock::{boottime_ms, unix_time};
-use raftgrid_proto::exit_code;
+use raftgrid_os::clock::boottime_ms;
 use raftgrid_proto::limits::STORING_MS_MAX;
 use raftgrid_proto::v1::StartTaskRequest;
 
 use super::attempt::CheckpointAttempt;
 use super::coordination::Coordination;
-use super::folder::{CheckpointFolder, make_room};
+use super::folder::CheckpointFolder;
 use super::mailbox::Mailbox;
 use super::upload::{ChunkStore, RunningUpload, Uploader};
 use crate::control_plane::ControlPlaneError;
@@ -41,19 +42,17 @@ enum StepError {
 pub(crate) struct Member<'a> {
     attempt: CheckpointAttempt<'a>,
     pub(crate) folder: CheckpointFolder,
-    tracker: Tracker,
-    /// `None` if there is nothing to resume from, or the kernel can't watch it.
-    reads: Option<ReadWatch>,
+    disk: LocalDisk,
+    core: member::Member,
     mailbox: Mailbox,
     /// Only the first member has it.
     coordination: Option<Coordination<'a>>,
-    report: Report,
     /// The newest one. `None` until all members are ready.
     plan: Option<Plan>,
-    /// With the serial of its order.
-    upload: Option<(u64, RunningUpload)>,
-    /// The deletions that it has carried out.
-    deleted: BTreeMap<String, i64>,
+    upload: Option<RunningUpload>,
+    link: Arc<Mutex<()>>,
+    /// The clock of the listing that the record of an absolute folder has.
+    recorded: Option<u64>,
     lost_ranks: BTreeSet<u32>,
     /// How long to wait before the next look.
     pause: Duration,
@@ -66,54 +65,49 @@ impl<'a> Member<'a> {
         attempt: CheckpointAttempt<'a>,
         folder: CheckpointFolder,
     ) -> Result<Self, SetupError> {
-        let start = || Tracker::start(folder.root.clone(), &folder.given, folder.rules.quiet_ms);
-        let tracker = attempt.as_user(start).map_err(os_error("read the checkpoint folder"))?;
-        let reads = watch_reads(attempt, &folder);
+        let mut disk = attempt
+            .as_user(|| LocalDisk::watched(folder.root.clone()))
+            .map_err(os_error("watch the checkpoint folder (see fs.inotify.max_user_instances)"))?;
+        let own = folder.given.of_member(attempt.rank());
+        let start = folder.start.clone();
+        let core = attempt
+            .as_user(|| {
+                member::Member::start(&mut disk, attempt.rank(), &own, start, &folder.rules)
+            })
+            .map_err(os_error("read the checkpoint folder"))?;
         // It keeps its port free until the programs start.
         let listener =
             TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0)).map_err(os_error("find a port"))?;
         let port = listener.local_addr().map_err(os_error("find a port"))?.port();
         let coordination = (attempt.rank() == 0).then(|| {
+            let must_resume = folder.start.newest.is_some();
             let coordinator =
-                Coordinator::new(folder.rules.clone(), folder.given.clone(), reads.is_some(), port);
+                Coordinator::new(folder.rules.clone(), folder.given.clone(), must_resume, port);
             Coordination::new(attempt, coordinator, chunk_store(attempt, &folder))
         });
-        let root = folder.given.root.clone();
         let mut member = Self {
-            report: Report { root, storage: folder.storage.clone(), ..Report::default() },
             mailbox: Mailbox::new(attempt),
             attempt,
             folder,
-            tracker,
-            reads,
+            disk,
+            core,
             coordination,
             plan: None,
             upload: None,
-            deleted: BTreeMap::new(),
+            link: Arc::default(),
+            recorded: None,
             lost_ranks: BTreeSet::new(),
             pause: POLL,
             last_error: String::new(),
         };
-        member.wait_for_gang()?;
+        member.record();
+        attempt.wait_for(POLL, || member.exchange().map(|()| member.plan.as_ref().map(drop)))?;
         Ok(member)
     }
 
     /// Returns the port at which the members' programs can meet.
     pub(crate) fn port(&self) -> u16 {
         self.plan.as_ref().map_or(0, |plan| plan.port)
-    }
-
-    fn wait_for_gang(&mut self) -> Result<(), SetupError> {
-        let control = self.attempt.control;
-        loop {
-            control.retry(|| self.exchange())?;
-            if self.plan.is_some() {
-                return Ok(());
-            }
-            if !control.pause(POLL) {
-                return Err(SetupError::new(exit_code::CANCELLED, "stopped before it was started"));
-            }
-        }
     }
 
     /// Stores snapshots until the program has ended, and then the last one. `ended` says whether
@@ -131,11 +125,13 @@ impl<'a> Member<'a> {
                 self.warn_once(&error);
             }
         };
-        let program =
-            if has_succeeded { Program::Succeeded } else { Program::Interrupted(wall_ns()) };
+        let program = if has_succeeded { Program::Succeeded } else { Program::Interrupted };
         self.ask_for_time();
         let is_complete = self.store_last(program);
         self.upload = None;
+        if let Some(absolute) = &mut self.folder.absolute {
+            absolute.close(self.attempt, is_complete);
+        }
         is_complete
     }
 
@@ -150,6 +146,13 @@ impl<'a> Member<'a> {
         while self.wait_for_lease() {
             match self.step(program) {
                 Ok(()) => {}
+                // The next attempt must not wait for space, too.
+                Err(error @ StepError::Cluster(ControlPlaneError::Full(_))) => {
+                    self.warn_once(&error);
+                    if may_give_up {
+                        break;
+                    }
+                }
                 Err(StepError::Cluster(error)) if error.retryable() => {}
                 // The job has ended, and its keys with it.
                 Err(StepError::Cluster(_)) if may_give_up || self.attempt.control.stopped() => {
@@ -179,7 +182,7 @@ impl<'a> Member<'a> {
 
     /// A task that was stopped gets time for an upload, but not for retries.
     fn is_stopped_after_failure(&self) -> bool {
-        let upload = self.report.answer.as_ref().map(|answer| &answer.upload);
+        let upload = self.core.report().answer.as_ref().map(|answer| &answer.upload);
         matches!(upload, Some(Upload::Failed(_))) && self.attempt.control.stopped()
     }
 
@@ -201,7 +204,7 @@ impl<'a> Member<'a> {
         let before_ms = boottime_ms();
         let has_lease = self.attempt.control.has_lease();
         if boottime_ms() - before_ms > CHECKPOINT_POLL_MS {
-            self.tracker.restart_quiet_times(boottime_ms());
+            self.core.restart_quiet_times(boottime_ms());
         }
         has_lease
     }
@@ -224,6 +227,7 @@ impl<'a> Member<'a> {
     fn warn_once(&mut self, error: &StepError) {
         let is_passing = match error {
             StepError::Cluster(ControlPlaneError::StaleLease(_)) => true,
+            StepError::Cluster(ControlPlaneError::Full(_)) => false,
             StepError::Cluster(error) => error.retryable(),
             _ => false,
         };
@@ -241,50 +245,43 @@ impl<'a> Member<'a> {
             self.lost_ranks = self.mailbox.lost_ranks()?;
         }
         self.exchange()?;
-        self.obey();
-        Ok(())
+        self.last_error.clear();
+        Ok(self.obey()?)
     }
 
     /// Brings the report up to date.
     fn look(&mut self, program: Program) -> io::Result<()> {
         self.pause = POLL;
-        // The listing of an answer must be from after the copy.
-        let progress =
-            self.upload.as_ref().and_then(|(serial, it)| Some((*serial, it.progress()?)));
-        let answered = self.report.answer.as_ref().map(|answer| answer.serial);
-        let must_answer = progress.as_ref().is_some_and(|(serial, _)| Some(*serial) != answered);
-        let may_have_open_files =
-            must_answer || self.attempt.as_user(|| self.tracker.is_being_written())?;
-        let open =
-            if may_have_open_files { open_for_writing(&self.folder.root) } else { BTreeSet::new() };
-        let is_healthy =
-            !matches!(program, Program::Interrupted(_)) && !self.attempt.control.stopped();
-        let moment = Moment { now_ms: boottime_ms(), wall_ns: wall_ns(), can_be_quiet: is_healthy };
-        let listing = self.attempt.as_user(|| self.tracker.look(moment, &open))?;
-        match (progress, &mut self.report.answer) {
-            (Some((_, upload)), Some(answer)) if !must_answer => answer.upload = upload,
-            (Some((serial, upload)), answer) => {
-                *answer = Some(Answer { serial, listing: listing.clone(), upload })
-            }
-            (None, answer) => *answer = None,
-        }
-        self.report.listing = listing;
-        self.report.program = program;
-        // A member that can't watch must not keep the job from going on.
-        self.report.has_resumed = self.reads.as_mut().is_none_or(ReadWatch::has_read);
+        let Self { attempt, core, disk, .. } = self;
+        let began_ms = boottime_ms();
+        let progress = self.upload.as_ref().and_then(RunningUpload::progress);
+        let is_busy = attempt.as_user(|| core.may_have_open_files(disk, began_ms, progress))?;
+        let open = if is_busy { open_for_writing(&self.folder.root) } else { BTreeSet::new() };
+        let can_be_quiet = program != Program::Interrupted && !attempt.control.stopped();
+        let moment = Moment { now_ms: boottime_ms(), can_be_quiet };
+        attempt.as_user(|| core.look(disk, moment, program, &open))?;
+        self.record();
         let took_ms = boottime_ms() - moment.now_ms;
         self.pause = POLL.max(Duration::from_millis(took_ms * CHECKPOINT_PAUSE_FACTOR));
         Ok(())
+    }
+
+    fn record(&mut self) {
+        let clock = Some(self.core.report().listing.clock);
+        if let Some(absolute) = self.folder.absolute.as_mut().filter(|_| self.recorded != clock) {
+            absolute.note(self.attempt, self.core.present());
+            self.recorded = clock;
+        }
     }
 
     /// Sends the report, and gets the plan.
     fn exchange(&mut self) -> Result<(), ControlPlaneError> {
         let plan = match &mut self.coordination {
             Some(coordination) => {
-                coordination.step(&mut self.mailbox, &self.report, &self.lost_ranks)?
+                coordination.step(&mut self.mailbox, self.core.report(), &self.lost_ranks)?
             }
             None => {
-                self.mailbox.send_report(self.attempt.rank(), &self.report)?;
+                self.mailbox.send_report(self.attempt.rank(), self.core.report())?;
                 self.mailbox.plan()?
             }
         };
@@ -292,36 +289,32 @@ impl<'a> Member<'a> {
         Ok(())
     }
 
-    fn obey(&mut self) {
-        let Some(plan) = &self.plan else { return };
-        if plan.deleted != self.deleted {
-            self.deleted.clone_from(&plan.deleted);
-            let _ = self.attempt.as_user(|| {
-                self.tracker.delete_remnants(&plan.deleted);
-                Ok(())
-            });
+    fn obey(&mut self) -> io::Result<()> {
+        let Self { attempt, core, disk, plan: Some(plan), .. } = self else { return Ok(()) };
+        match attempt.as_user(|| Ok(core.obey(disk, plan, boottime_ms())))? {
+            Duty::Continue => {}
+            Duty::Cancel => self.upload = None,
+            Duty::Start(wanted) => {
+                self.upload = None;
+                let upload = self.upload.insert(self.start_upload(wanted));
+                // If the program saves again before the next look, these copies are void.
+                upload.wait_for_copies(POLL);
+                self.pause = Duration::ZERO;
+            }
         }
-        let running = self.upload.as_ref().map(|(serial, _)| *serial);
-        if plan.order.as_ref().map(|order| order.serial) == running {
-            return;
-        }
-        self.upload = plan.order.as_ref().map(|order| (order.serial, self.start_upload(order)));
-        if let Some((_, upload)) = &self.upload {
-            // If the program saves again before the next look, these copies are void.
-            upload.wait_for_copies(POLL);
-            self.pause = Duration::ZERO;
-        }
+        Ok(())
     }
 
-    fn start_upload(&self, order: &Order) -> RunningUpload {
-        let wanted = order.wanted.get(&self.attempt.rank()).cloned().unwrap_or_default();
-        make_room(self.attempt, wanted.iter().map(|it| it.bytes).fold(0, u64::saturating_add));
+    fn start_upload(&self, wanted: Vec<Wanted>) -> RunningUpload {
+        let copied = wanted.iter().filter(|it| !it.is_growing);
+        self.attempt.make_room(copied.map(|it| it.bytes).fold(0, u64::saturating_add));
         let uploader = Uploader {
             store: chunk_store(self.attempt, &self.folder),
             root: self.folder.root.clone(),
-            copies: self.folder.copies_folder(),
+            copies: self.folder.working.copies(),
             user: self.attempt.user.cloned(),
             wanted,
+            link: self.link.clone(),
         };
         uploader.start()
     }
@@ -329,17 +322,4 @@ impl<'a> Member<'a> {
 
 fn chunk_store(attempt: CheckpointAttempt<'_>, folder: &CheckpointFolder) -> ChunkStore {
     ChunkStore { control_plane: attempt.control_plane(), owner: folder.owner.clone() }
-}
-
-fn watch_reads(attempt: CheckpointAttempt<'_>, folder: &CheckpointFolder) -> Option<ReadWatch> {
-    folder.newest.as_ref()?;
-    let watch = attempt.as_user(|| ReadWatch::start(&folder.root));
-    let warn = |error: &io::Error| {
-        attempt.say(&format!("warning: can't check that the program resumes: {error}"))
-    };
-    watch.inspect_err(warn).ok()
-}
-
-fn wall_ns() -> i64 {
-    i64::try_from(unix_time().as_nanos()).unwrap_or(i64::MAX)
 }

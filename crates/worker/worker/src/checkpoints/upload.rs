@@ -1,26 +1,26 @@
 //! Carries out one order on a thread of its own: copies the files, and uploads the copies. The
 //! program may overwrite or delete its files during the upload. Without room for copies, it uploads
-//! the files themselves, and fails if they change.
+//! the files themselves, and fails if they change. So it does with large logs, which only grow.
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use raftgrid_base::hex;
 use raftgrid_checkpoints::core::listing::Entry;
-use raftgrid_checkpoints::core::manifest::{Chunk, Stored};
-use raftgrid_checkpoints::core::messages::{Upload, Wanted};
+use raftgrid_checkpoints::core::manifest::Chunk;
+use raftgrid_checkpoints::core::messages::{Upload, Uploaded, Wanted};
 use raftgrid_checkpoints::core::paths;
 use raftgrid_checkpoints::files::chunks::{copy, entry_of_file, open_regular, read_chunk, sha256};
 use raftgrid_checkpoints::files::scan::locate;
-use raftgrid_checkpoints::limits::CHUNK_BYTES;
+use raftgrid_checkpoints::limits::{BACKLOG_BYTES, CHUNK_BYTES};
 use raftgrid_proto::checkpoints::{CHUNK_KIND, chunk_name};
 use raftgrid_proto::v1::ArtifactInfo;
-use tempfile::TempPath;
+use tempfile::{TempDir, TempPath};
 
 use crate::control_plane::{ControlPlane, ControlPlaneError};
 use crate::files::disk;
@@ -58,6 +58,8 @@ pub(super) struct Uploader {
     pub(super) copies: PathBuf,
     pub(super) user: Option<TaskUser>,
     pub(super) wanted: Vec<Wanted>,
+    /// Held while chunks are sent. So a cancelled upload ends before the next one begins.
+    pub(super) link: Arc<Mutex<()>>,
 }
 
 #[derive(Default)]
@@ -74,25 +76,29 @@ impl Progress {
     }
 }
 
-/// Dropping it cancels the upload after the current chunks.
-pub(super) struct RunningUpload(Arc<Progress>);
+/// Dropping it deletes its copies, and cancels the upload after the current chunks.
+pub(super) struct RunningUpload {
+    progress: Arc<Progress>,
+    _copies: Option<TempDir>,
+}
 
 impl RunningUpload {
     /// Returns `None` until all files are copied.
     pub(super) fn progress(&self) -> Option<Upload> {
-        self.0.upload.lock().clone()
+        self.progress.upload.lock().clone()
     }
 
     /// Returns when all files are copied, or after `timeout`.
     pub(super) fn wait_for_copies(&self, timeout: Duration) {
-        self.0.changed.wait_while_for(&mut self.0.upload.lock(), |it| it.is_none(), timeout);
+        let Progress { upload, changed } = &*self.progress;
+        changed.wait_while_for(&mut upload.lock(), |it| it.is_none(), timeout);
     }
 }
 
-struct FileCopy {
-    path: String,
+struct FileCopy<'a> {
+    wanted: &'a Wanted,
     entry: Entry,
-    /// `None` if there was no room for it.
+    /// `None` if the file is read in its place.
     file: Option<TempPath>,
 }
 
@@ -101,22 +107,30 @@ impl Uploader {
         let progress = Arc::new(Progress::default());
         if self.wanted.is_empty() {
             progress.set(Upload::Done(BTreeMap::new()));
-            return RunningUpload(progress);
+            return RunningUpload { progress, _copies: None };
         }
+        // On a full disk, it goes on without copies.
+        let copies = TempDir::new_in(&self.copies).ok();
+        let folder = copies.as_ref().map(|copies| copies.path().to_owned());
         let shared = progress.clone();
         let started = std::thread::Builder::new().name("checkpoint".to_owned()).spawn(move || {
-            let result = self.run(&shared);
+            let result = self.run(folder.as_deref(), &shared);
             shared.set(result.map_or_else(|error| Upload::Failed(error.to_string()), Upload::Done));
         });
         if let Err(error) = started {
             progress.set(Upload::Failed(format!("failed to start a thread: {error}")));
         }
-        RunningUpload(progress)
+        RunningUpload { progress, _copies: copies }
     }
 
-    fn run(&self, progress: &Arc<Progress>) -> io::Result<BTreeMap<String, Stored>> {
-        let copies = self.copy_all()?;
+    fn run(
+        &self,
+        folder: Option<&Path>,
+        progress: &Arc<Progress>,
+    ) -> io::Result<BTreeMap<String, Uploaded>> {
+        let copies = self.copy_all(folder)?;
         progress.set(Upload::Running);
+        let _link = self.link.lock();
         let mut pieces = Vec::new();
         for (number, copy) in copies.iter().enumerate() {
             let count = copy.entry.file_bytes().unwrap_or_default().div_ceil(CHUNK_BYTES);
@@ -126,27 +140,34 @@ impl Uploader {
             if Arc::strong_count(progress) == 1 {
                 return Err(io::Error::other("the upload was cancelled"));
             }
-            let bytes = self.read(&copies[*number], *index)?;
-            self.store.put(&bytes).map_err(io::Error::other)
+            match self.read(&copies[*number], *index) {
+                Ok(bytes) => self.store.put(&bytes).map(Some).map_err(io::Error::other),
+                Err(error) if copies[*number].wanted.is_required => Err(error),
+                Err(_) => Ok(None),
+            }
         })?;
-        let empty = |copy: FileCopy| (copy.path, Stored { entry: copy.entry, chunks: Vec::new() });
-        let mut files: Vec<(String, Stored)> = copies.into_iter().map(empty).collect();
+        let mut chunks_of_files = vec![Vec::new(); copies.len()];
         for ((number, _), chunk) in pieces.into_iter().zip(chunks) {
-            files[number].1.chunks.push(chunk);
+            chunks_of_files[number].push(chunk);
         }
-        Ok(files.into_iter().collect())
+        let whole = |(copy, chunks): (FileCopy<'_>, Vec<Option<Chunk>>)| {
+            let chunks = chunks.into_iter().collect::<Option<_>>()?;
+            Some((copy.wanted.path.clone(), Uploaded { entry: copy.entry, chunks }))
+        };
+        Ok(copies.into_iter().zip(chunks_of_files).filter_map(whole).collect())
     }
 
-    fn read(&self, copy: &FileCopy, index: u64) -> io::Result<Vec<u8>> {
+    fn read(&self, copy: &FileCopy<'_>, index: u64) -> io::Result<Vec<u8>> {
+        let total_bytes = copy.entry.file_bytes().unwrap_or_default();
         if let Some(file) = &copy.file {
-            return read_chunk(&File::open(file)?, index);
+            return read_chunk(&File::open(file)?, index, total_bytes);
         }
-        let source = self.open(&copy.path)?;
-        let bytes = read_chunk(&source, index)?;
-        if entry_of_file(&source)? != copy.entry {
+        let source = self.open(&copy.wanted.path)?;
+        let bytes = read_chunk(&source, index, total_bytes)?;
+        if !copy.wanted.is_growing && entry_of_file(&source)? != copy.entry {
             return Err(io::Error::other(format!(
                 "{} has changed during its upload, and {} has no room for a copy",
-                paths::shown(&copy.path),
+                paths::shown(&copy.wanted.path),
                 self.copies.display()
             )));
         }
@@ -157,18 +178,16 @@ impl Uploader {
         act_as(self.user.as_ref(), || open_regular(&locate(&self.root, path)))
     }
 
-    fn copy_all(&self) -> io::Result<Vec<FileCopy>> {
+    fn copy_all(&self, folder: Option<&Path>) -> io::Result<Vec<FileCopy<'_>>> {
+        let is_large_log = |wanted: &Wanted| wanted.is_growing && wanted.bytes > BACKLOG_BYTES;
+        let sizes = self.wanted.iter().filter(|it| !is_large_log(it)).map(|wanted| wanted.bytes);
         // A full disk would break the program's own next save.
-        let bytes = self.wanted.iter().map(|wanted| wanted.bytes).fold(0, u64::saturating_add);
-        let has_room = disk::fits(&self.copies, bytes);
+        let folder = folder.filter(|it| disk::fits(it, sizes.fold(0, u64::saturating_add)));
         let mut copies = Vec::new();
         for wanted in &self.wanted {
-            // A log may grow during the upload.
-            let needs_copy = has_room || (!wanted.is_required && wanted.bytes < CHUNK_BYTES);
-            let copy = if needs_copy { self.copy_one(wanted) } else { self.in_place(wanted) };
-            match copy {
+            match self.copy_one(wanted, folder.filter(|_| !is_large_log(wanted))) {
                 Ok(copy) => copies.push(copy),
-                Err(error) if !wanted.is_required && is_passing(&error) => {}
+                Err(_) if !wanted.is_required => {}
                 Err(error) => {
                     let path = paths::shown(&wanted.path);
                     return Err(io::Error::other(format!("failed to copy {path}: {error}")));
@@ -178,25 +197,16 @@ impl Uploader {
         Ok(copies)
     }
 
-    fn copy_one(&self, wanted: &Wanted) -> io::Result<FileCopy> {
+    fn copy_one<'a>(&self, wanted: &'a Wanted, folder: Option<&Path>) -> io::Result<FileCopy<'a>> {
         let source = self.open(&wanted.path)?;
-        let (mut target, file) = tempfile::NamedTempFile::new_in(&self.copies)?.into_parts();
+        let Some(folder) = folder else {
+            return Ok(FileCopy { wanted, entry: entry_of_file(&source)?, file: None });
+        };
+        let (mut target, file) = tempfile::NamedTempFile::new_in(folder)?.into_parts();
         let (entry, is_unchanged) = copy(&source, &mut target)?;
-        // The beginning of a log is still right when the log has grown.
-        let is_log = !wanted.is_required && paths::is_side_file(&wanted.path);
-        if !is_unchanged && !is_log {
-            return Err(io::Error::new(io::ErrorKind::Interrupted, "it has changed"));
+        if !is_unchanged && !wanted.is_growing {
+            return Err(io::Error::other("it has changed"));
         }
-        Ok(FileCopy { path: wanted.path.clone(), entry, file: Some(file) })
+        Ok(FileCopy { wanted, entry, file: Some(file) })
     }
-
-    fn in_place(&self, wanted: &Wanted) -> io::Result<FileCopy> {
-        let entry = entry_of_file(&self.open(&wanted.path)?)?;
-        Ok(FileCopy { path: wanted.path.clone(), entry, file: None })
-    }
-}
-
-/// Whether the program has only changed or deleted the file.
-fn is_passing(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::Interrupted | io::ErrorKind::NotFound)
 }

@@ -15,6 +15,7 @@ use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use raftgrid_base::hex;
+use raftgrid_checkpoints::core::restore::Storage;
 use raftgrid_checkpoints::files::restore::Restore;
 use raftgrid_os::clock::boottime_ms;
 use raftgrid_proto::checkpoints::SNAPSHOT_KIND;
@@ -346,8 +347,11 @@ fn download(
     if info.kind == SNAPSHOT_KIND {
         let InputRequest { control_plane, control, .. } = *request;
         let download = SnapshotDownload { control_plane, control, user: None };
-        let manifest = &download.manifest(&info.artifact_id)?;
-        download.restore(&Restore { root: &received, manifest, keeps_others: false }, make_room)?;
+        let manifest = &download.manifest(&info.artifact_id)?.with_all_variants();
+        download.restore(
+            &Restore { root: &received, manifest, storage: Storage::Private },
+            make_room,
+        )?;
         return seal(request, entry, &received, key).map_err(failed);
     }
     let mut file = File::create_new(&received).map_err(&failed)?;

@@ -2,6 +2,7 @@
 
 pub mod bundle;
 pub(crate) mod disk;
+mod folder_union;
 pub(crate) mod folders;
 pub(crate) mod home;
 pub(crate) mod inputs;
@@ -11,7 +12,8 @@ pub(crate) mod logs;
 pub mod model_cache;
 mod model_files;
 mod model_update;
-pub(crate) mod output_files;
+pub(crate) mod other_ranks;
+mod output_files;
 pub(crate) mod outputs;
 pub(crate) mod packages;
 mod packed_folder;

@@ -3,7 +3,9 @@
 //! Each becomes the artifact `TASK/outputs/NAME`, and replaces that of an earlier attempt. If the
 //! program has succeeded, the attempt waits until the cluster takes them. It has the only copy.
 
-use std::io::{self, Read, Seek, SeekFrom};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +13,13 @@ use std::time::Duration;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use raftgrid_os::clock::boottime_ms;
 use raftgrid_proto::exit_code;
-use raftgrid_proto::outputs::artifact_of;
-use raftgrid_proto::v1::{StartTaskRequest, TaskSpec};
+use raftgrid_proto::outputs::{FOLDER_SUFFIX, artifact_of, declared};
+use raftgrid_proto::v1::{StartTaskRequest, Task, TaskSpec};
 
+use super::folder_union::FolderUnion;
 use super::leftovers::Leftovers;
 use super::logs::AttemptLog;
+use super::other_ranks::OtherRanks;
 use super::output_files;
 use super::task_files::TaskFiles;
 use crate::control_plane::{ControlPlane, ControlPlaneError, ReadSeek, control_plane_of};
@@ -30,6 +34,9 @@ pub(crate) struct Outputs<'a> {
     pub(crate) control_plane: &'a Arc<dyn ControlPlane>,
     pub(crate) exits: &'a Sender<Input>,
     pub(crate) lease: &'a LeaseId,
+    pub(crate) task: &'a Task,
+    /// A folder of the worker for temporary files.
+    pub(crate) scratch: &'a Path,
     pub(crate) control: &'a Control,
     pub(crate) log: &'a AttemptLog,
     pub(crate) files: &'a TaskFiles<'a>,
@@ -83,13 +90,14 @@ impl Outputs<'_> {
         must_write: bool,
         reasons: &Sender<String>,
     ) -> Result<Vec<String>, SetupError> {
+        let others = if has_succeeded { self.other_ranks(spec)? } else { BTreeMap::new() };
         let required = spec.outputs.iter().map(|output| (output, must_write));
         let mut first_failure = None;
         let mut artifact_ids = Vec::new();
         for (output, is_required) in
             required.chain(spec.optional_outputs.iter().map(|output| (output, false)))
         {
-            let line = match self.store_one(output, has_succeeded, reasons) {
+            let line = match self.store_one(output, &others, has_succeeded, reasons) {
                 Ok(Stored { name, artifact_id }) => {
                     artifact_ids.push(artifact_id);
                     format!("{output} is stored; get it with: gridctl artifact get {name} FILE")
@@ -112,19 +120,75 @@ impl Outputs<'_> {
         first_failure.map_or(Ok(artifact_ids), Err)
     }
 
-    fn store_one(
-        &self,
-        output: &str,
-        has_succeeded: bool,
-        reasons: &Sender<String>,
-    ) -> io::Result<Stored> {
-        let (mut file, suffix) = output_files::open(self.files, &self.folder.join(output))?;
+    /// Waits for the tasks that this one adds to its folders, and returns them by rank.
+    fn other_ranks(&self, spec: &TaskSpec) -> Result<BTreeMap<u32, String>, SetupError> {
+        let is_file =
+            |output: &String| self.open(output).is_ok_and(|(_, suffix)| suffix.is_empty());
+        if declared(spec).all(is_file) {
+            return Ok(BTreeMap::new());
+        }
+        let own_plane = control_plane_of(self.control_plane, self.lease);
+        let Self { control, lease, task, .. } = *self;
+        OtherRanks { control_plane: &*own_plane, control, lease, task }.wait()
+    }
+
+    /// Returns what its name gets at the end, too.
+    fn open(&self, output: &str) -> io::Result<(Box<dyn ReadSeek + '_>, &'static str)> {
+        let opened = output_files::open(self.files, &self.folder.join(output))?;
         if self.leftovers.is_untouched(self.files, self.folder, output) {
             return Err(io::Error::new(
                 io::ErrorKind::NotFound,
                 "it came with the job's folder, and is unchanged",
             ));
         }
+        Ok(opened)
+    }
+
+    /// Returns the union of this task's folder and those of the others, if they have any.
+    fn union(&self, output: &str, others: &BTreeMap<u32, String>) -> io::Result<Option<File>> {
+        let own_plane = control_plane_of(self.control_plane, self.lease);
+        let mut union = None;
+        for (rank, task_id) in others {
+            let mut part = tempfile::tempfile_in(self.scratch)?;
+            let name = artifact_of(task_id, output) + FOLDER_SUFFIX;
+            let download = || match part.rewind().map(|()| own_plane.get_artifact(&name, &mut part))
+            {
+                Ok(Err(ControlPlaneError::NotFound(_))) => Ok(false),
+                Ok(answer) => answer.map(|_| true),
+                Err(error) => Err(ControlPlaneError::Internal(error.to_string())),
+            };
+            if self.control.retry(download).map_err(io::Error::other)? {
+                let begun = union.take().map_or_else(|| self.begin_union(output), Ok)?;
+                union.insert(begun).add(*rank, BufReader::new(part))?;
+            }
+        }
+        union.map(FolderUnion::finish).transpose()
+    }
+
+    fn begin_union(&self, output: &str) -> io::Result<FolderUnion> {
+        let mut union = FolderUnion::new(tempfile::tempfile_in(self.scratch)?);
+        match self.open(output) {
+            Ok((own, _)) => union.add(0, own)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+        Ok(union)
+    }
+
+    fn store_one(
+        &self,
+        output: &str,
+        others: &BTreeMap<u32, String>,
+        has_succeeded: bool,
+        reasons: &Sender<String>,
+    ) -> io::Result<Stored> {
+        let (mut file, suffix) = match self.open(output) {
+            Ok(own @ (_, "")) => own,
+            own => match self.union(output, others)? {
+                Some(union) => (Box::new(union) as Box<dyn ReadSeek>, FOLDER_SUFFIX),
+                None => own?,
+            },
+        };
         let name = artifact_of(&self.lease.task_id, output) + suffix;
         let begun_ms = boottime_ms();
         let mut failures = 0;
@@ -134,7 +198,7 @@ impl Outputs<'_> {
                 Err(error) => error,
             };
             let may_pass = match error {
-                ControlPlaneError::Unavailable(_) => {
+                ControlPlaneError::Unavailable(_) | ControlPlaneError::Full(_) => {
                     has_succeeded || boottime_ms() - begun_ms < FAILED_OUTPUT_MS
                 }
                 // The quota of a group is a precondition.

@@ -15,6 +15,10 @@ use crate::meter::GpuSample;
 const QUERY: [&str; 2] =
     ["--query-gpu=index,uuid,name,memory.total", "--format=csv,noheader,nounits"];
 
+/// What nvidia-smi says on a machine without a GPU.
+const NO_DEVICE_WORDS: [&str; 2] = ["No devices were found", "couldn't communicate"];
+const NVIDIA_VENDOR_ID: &str = "0x10de";
+
 /// Why there is no valid list of GPUs.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -158,6 +162,21 @@ pub(crate) fn detect(config: &WorkerConfig) -> Result<Vec<Gpu>, GpuError> {
     ask_nvidia_smi().map_or(Ok(Vec::new()), |found| allowed(config, found?))
 }
 
+/// Whether a failure of nvidia-smi hides GPUs that the worker was given. Many images have that
+/// program also on machines without any.
+pub(crate) fn is_broken(config: &WorkerConfig, cause: &GpuError) -> bool {
+    let allowance = Allowance::new(config.allowed_gpus.as_deref(), |name| std::env::var(name).ok());
+    let may_use_any = allowance.is_none_or(|it| it.names.iter().any(|name| !name.is_empty()));
+    let finds_none = NO_DEVICE_WORDS.iter().any(|words| cause.0.contains(words));
+    may_use_any && (!finds_none || has_nvidia_device())
+}
+
+fn has_nvidia_device() -> bool {
+    let mut devices = std::fs::read_dir("/sys/bus/pci/devices").into_iter().flatten().flatten();
+    let vendor = |device: std::fs::DirEntry| std::fs::read_to_string(device.path().join("vendor"));
+    devices.any(|device| vendor(device).is_ok_and(|id| id.trim() == NVIDIA_VENDOR_ID))
+}
+
 /// Detects the GPUs, unless the configuration has simulated ones. If nvidia-smi fails, the worker
 /// starts without GPUs. Fails if it isn't clear which ones the worker may use.
 pub fn look_at_gpus(config: &mut WorkerConfig, logger: &Logger) -> Result<(), GpuError> {
@@ -167,6 +186,7 @@ pub fn look_at_gpus(config: &mut WorkerConfig, logger: &Logger) -> Result<(), Gp
         match found {
             Ok(all) => config.gpus = allowed(config, all)?,
             Err(cause) => {
+                config.has_broken_gpus = is_broken(config, &cause);
                 warn!(logger, "failed to detect GPUs; trying again later"; "cause" => %cause)
             }
         }

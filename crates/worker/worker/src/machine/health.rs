@@ -167,8 +167,7 @@ fn check_gpus(config: &WorkerConfig, known: &mut Vec<Gpu>) -> Result<(), Unhealt
     }
     let found = match gpus::detect(config) {
         Ok(found) => found,
-        // The driver may come later.
-        Err(_) if known.is_empty() => return Ok(()),
+        Err(cause) if known.is_empty() && !gpus::is_broken(config, &cause) => return Ok(()),
         Err(cause) => return Err(Unhealthy(format!("failed to detect its GPUs: {cause}"))),
     };
     let is_gone = |gpu: &&Gpu| !found.iter().any(|other| other.id == gpu.id);

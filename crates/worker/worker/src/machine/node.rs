@@ -26,6 +26,7 @@ pub(crate) fn describe(config: &WorkerConfig, gpus: &[super::gpu_device::Gpu]) -
     node.set_region(config.region.clone());
     node.set_labels(labels(config));
     node.set_gpus(gpus.iter().map(gpu).collect());
+    node.set_has_broken_gpus(config.has_broken_gpus && gpus.is_empty());
     node.set_capacity(capacity);
     node.set_version(config.version.clone());
     node.set_unable(config.unable.iter().cloned().collect());

@@ -159,6 +159,7 @@ fn spec_parts(spec: &TaskSpec) -> Value {
         bundle_artifact: _,
         // These decide only where, when and how long the task runs.
         resources: _,
+        gpus_if_any: _,
         limits: _,
         max_retries: _,
         retries_given: _,

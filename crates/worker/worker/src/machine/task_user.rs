@@ -190,7 +190,7 @@ pub(crate) fn command(user: Option<&TaskUser>, program: &str) -> Command {
 
 /// Runs `work` on this thread with the file permissions of `user`, if there is one. Linux keeps
 /// credentials for each thread. The real user stays root, so a task can't signal or trace the
-/// thread. `work` must start no thread, because that would keep the user.
+/// thread. A thread that `work` starts keeps the user for good.
 pub(crate) fn act_as<T>(
     user: Option<&TaskUser>,
     work: impl FnOnce() -> io::Result<T>,

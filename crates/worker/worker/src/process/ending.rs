@@ -63,6 +63,8 @@ impl Ending<'_> {
             control_plane: &self.shared.control_plane,
             exits: &self.shared.exits,
             lease: self.lease,
+            task: self.task,
+            scratch: &self.shared.config.dir,
             control: self.control,
             log: self.log,
             files: self.files,

@@ -508,7 +508,9 @@ fn context(
         rounds: train.map_or(0, |train| train.get_rounds()),
         seed: train.map_or(0, |train| train.get_seed()),
         config_json: config.map_or_else(|| "{}".to_owned(), |config| config.to_string()),
-        optimizer: job.and_then(|job| job.optimizer.clone().into_option()),
+        optimizer: job
+            .filter(|job| job.get_spec().get_train().initial_model.is_empty())
+            .and_then(|job| job.optimizer.clone().into_option()),
         outputs: [task.get_spec().get_outputs(), task.get_spec().get_optional_outputs()].concat(),
         init_task: init || (first && !given),
         gpu_ids: task.gpu_ids.to_vec(),

@@ -1,10 +1,13 @@
 //! The bytes of a state. Most of them stay in the temporary files that its trainer has written.
 
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
+
+use raftgrid_os::digest::Hasher;
+use raftgrid_proto::limits::CHUNK_BYTES_MAX;
 
 use crate::limits::STATE_FILES_MAX;
 
@@ -21,9 +24,28 @@ pub struct StateFile {
     borrowed_files: usize,
     /// For the bytes that came in messages.
     own: Option<Arc<File>>,
+    /// Of all bytes, as the trainer had them. Empty: it has given none.
+    pub(super) blake3: Vec<u8>,
 }
 
 impl StateFile {
+    pub fn with_digest(blake3: Vec<u8>) -> Self {
+        Self { blake3, ..Self::default() }
+    }
+
+    /// Reads all bytes, and fails if the disk has changed some.
+    pub(super) fn verify(&self) -> io::Result<()> {
+        if self.blake3.is_empty() {
+            return Ok(());
+        }
+        let mut hasher = Hasher::blake3();
+        io::copy(&mut BufReader::with_capacity(CHUNK_BYTES_MAX, self.reader(0)), &mut hasher)?;
+        if hasher.digest().as_slice() != self.blake3 {
+            return Err(io::Error::other("the state is damaged on this machine"));
+        }
+        Ok(())
+    }
+
     pub fn total_bytes(&self) -> u64 {
         self.ranges.iter().map(|range| range.length).sum()
     }
@@ -107,6 +129,17 @@ impl Seek for Reader<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_changed_byte_fails_the_verification() {
+        let file = tempfile::tempfile().unwrap();
+        file.write_all_at(b"state", 0).unwrap();
+        let mut state = StateFile::with_digest(Hasher::blake3().digest_with(b"state").to_vec());
+        state.add_range(file.try_clone().unwrap(), 0, 5).unwrap();
+        state.verify().unwrap();
+        file.write_all_at(b"k", 1).unwrap();
+        assert!(state.verify().is_err());
+    }
 
     #[test]
     fn ranges_and_bytes_are_read_in_their_order_and_a_shorter_file_is_an_error() {

@@ -141,6 +141,7 @@ impl Keeper {
         };
         drop(shared);
         let mut chunk = StateChunk { total_bytes: file.total_bytes(), ..StateChunk::default() };
+        chunk.blake3.clone_from(&file.blake3);
         file.reader(request.offset).take(CHUNK_BYTES_MAX as u64).read_to_end(&mut chunk.data)?;
         Ok(chunk)
     }
@@ -217,7 +218,11 @@ impl Keeper {
         let is_wanted = || self.is_wanted(state);
         let mut body = state.file.reader_while(&is_wanted);
         let job_id = &self.task.job_id;
-        self.control_plane.put_state(job_id, state.id.shard, &mut body, &|| self.yield_to_sync())
+        let pause = || self.yield_to_sync();
+        let artifact = self.control_plane.put_state(job_id, state.id.shard, &mut body, &pause)?;
+        // The artifact has the digest of the bytes that were read, also of damaged ones.
+        state.file.verify().map_err(|error| ControlPlaneError::Internal(error.to_string()))?;
+        Ok(artifact)
     }
 
     fn is_wanted(&self, state: &State) -> bool {

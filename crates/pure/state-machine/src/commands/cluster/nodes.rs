@@ -11,6 +11,7 @@ use raftgrid_proto::v1::{
     RegisterNode, SetEligibility,
 };
 
+use super::first_gpus;
 use crate::commands::lookup;
 use crate::commands::tasks::lifecycle::{Interruption, interrupt};
 use crate::error::{Fault, Handled};
@@ -163,6 +164,7 @@ pub(crate) fn register(machine: &mut Machine<'_>, command: &RegisterNode) -> Han
         ..NodeRow::default()
     };
     NodeTable::put(machine, &row);
+    first_gpus::note_node(machine, row.get_node())?;
     let incarnation = row.get_node().incarnation;
     let reply = if same { machine.existing(incarnation) } else { machine.ok() };
     Ok(CommandReply { id: reported.node_id.clone(), number: incarnation, ..reply })

@@ -7,7 +7,7 @@ use raftgrid_proto::{outputs, trainers};
 use super::job_phase::{JobEnd, is_halted, phase_name};
 use super::job_types::TRAIN;
 use super::outputs::{Outputs, is_trusted};
-use super::{arrays, dag};
+use super::{arrays, dag, script_ends};
 use crate::commands::artifacts::derived_artifacts::has_files;
 use crate::commands::kv::writes;
 use crate::commands::tasks::{gangs, lifecycle};
@@ -17,6 +17,7 @@ use crate::read;
 use crate::round_policy::RoundPolicy;
 use crate::tables::{self, JobTable};
 use crate::text_limits::{cut, parse_number};
+use crate::versions::WHOLE_RESULTS;
 
 /// Ends a job that hasn't ended, and cancels its open tasks. Tasks that may have a process are
 /// STOPPING until a worker confirms their end.
@@ -72,24 +73,43 @@ fn may_pause(row: &JobRow) -> bool {
     job.rounds_committed > 0 && !has_final_model(job.phase) && row.parent_sequence == 0
 }
 
-/// Ends a job that has done its work. A training first waits for its outputs and its last model,
-/// and one with pinned shards for the ends of all its scripts.
+/// Ends a job that has done its work. A training first waits for its scripts, its outputs and its
+/// last model.
 pub(crate) fn done(machine: &mut Machine<'_>, mut row: JobRow) -> Result<(), Fault> {
     let spec = row.get_job().get_spec();
     let trains = spec.field_type == TRAIN;
     let has_outputs =
         (trains || spec.has_gang()) && outputs::declared(spec.get_task()).next().is_some();
-    if !has_outputs && !row.get_job().pins_shards {
+    let awaits_scripts = trains && script_ends::are_awaited(machine, &row)?;
+    if !has_outputs && !row.get_job().pins_shards && !awaits_scripts {
         return complete(machine, row, Outputs::default());
     }
     if trains && row.open_tasks > 0 {
         row.mut_job().phase = JobPhase::JOB_STORING;
         row.restarts_trainers = true;
         let row = JobTable::put_and_count(machine, row)?;
+        if awaits_scripts && !has_outputs {
+            return stop_waiting_trainers(machine, &row, |_| true);
+        }
         return stop_idle_tasks(machine, &row);
     }
     let outputs = Outputs::of_job(&machine.rows, &row)?;
     complete_or_fail(machine, row, outputs)
+}
+
+fn stop_waiting_trainers(
+    machine: &mut Machine<'_>,
+    job_row: &JobRow,
+    is_needless: impl Fn(&TaskRow) -> bool,
+) -> Result<(), Fault> {
+    for listed in read::tasks_of_job(&machine.rows, job_row.sequence)? {
+        // The end of one trainer may have stopped the next.
+        let row = read::task(&machine.rows, listed.sequence)?.unwrap_or(listed);
+        if row.get_task().status == TaskStatus::PENDING && is_needless(&row) {
+            lifecycle::stop(machine, row, "the job has its final model")?;
+        }
+    }
+    Ok(())
 }
 
 /// With pinned shards, stops the spares and the trainers that haven't joined an elastic job.
@@ -123,7 +143,11 @@ fn complete_or_fail(machine: &mut Machine<'_>, row: JobRow, outputs: Outputs) ->
 
 /// Fixes the outputs, and completes the job as soon as its last model has files. That model
 /// outlives its job and this release, so it must depend on no arithmetic.
-fn complete(machine: &mut Machine<'_>, mut row: JobRow, outputs: Outputs) -> Result<(), Fault> {
+pub(super) fn complete(
+    machine: &mut Machine<'_>,
+    mut row: JobRow,
+    outputs: Outputs,
+) -> Result<(), Fault> {
     outputs.fix(machine, row.mut_job())?;
     let model = parse_number(&row.get_job().model_artifact).unwrap_or(0);
     let Some(model) = read::artifact(&machine.rows, model)? else {
@@ -284,8 +308,7 @@ fn lacks_sites(machine: &Machine<'_>, job_row: &JobRow) -> Result<bool, Fault> {
         < RoundPolicy::from_job(job_row).minimum as usize)
 }
 
-/// Records the end of a trainer after the last round. The model is final, so only a missing output
-/// fails the job.
+/// Records the end of a trainer after the last round. The model is final.
 fn trainer_ended_late(
     machine: &mut Machine<'_>,
     task_row: &TaskRow,
@@ -297,6 +320,10 @@ fn trainer_ended_late(
     let may_give_result = is_trusted(job, task_row) || old.open_tasks == 0;
     if task.status == TaskStatus::COMPLETED && job.result_json.is_empty() && may_give_result {
         job.result_json.clone_from(&task.result_data);
+    }
+    if job.phase == JobPhase::JOB_STORING && !old.awaits_model && machine.has_version(WHOLE_RESULTS)
+    {
+        return await_scripts(machine, task_row, job_row);
     }
     if matches!(task.phase, Phase::PHASE_ERROR | Phase::PHASE_DEADLINE) && job.reason.is_empty() {
         job.reason =
@@ -311,7 +338,31 @@ fn trainer_ended_late(
     Ok(())
 }
 
-/// Ends a training if this trainer has all its outputs, or was its last one.
+/// Ends a training with its last script. If one has failed, so does the job. It keeps its model.
+fn await_scripts(
+    machine: &mut Machine<'_>,
+    trainer: &TaskRow,
+    mut job_row: JobRow,
+) -> Result<(), Fault> {
+    let outputs = Outputs::of_job(&machine.rows, &job_row)?;
+    let has_outputs = outputs.missing(job_row.get_job()).is_none();
+    script_ends::note(trainer, &mut job_row, has_outputs);
+    if job_row.open_tasks > 0 {
+        let job_row = JobTable::put_and_count(machine, job_row)?;
+        return stop_waiting_trainers(machine, &job_row, |row| {
+            script_ends::is_needless(&job_row, row)
+        });
+    }
+    take_any_result(machine, &mut job_row)?;
+    if job_row.failed_tasks == 0 {
+        return complete_or_fail(machine, job_row, outputs);
+    }
+    outputs.fix(machine, job_row.mut_job())?;
+    let job_row = JobTable::put_and_count(machine, job_row)?;
+    end_job(machine, job_row.sequence, JobPhase::JOB_FAILED, &job_row.first_failure)
+}
+
+/// Before `WHOLE_RESULTS`: ends a training if this trainer has all its outputs, or was the last.
 fn collect_outputs(
     machine: &mut Machine<'_>,
     trainer: &TaskRow,
@@ -401,7 +452,11 @@ fn trainer_ended(
     if has_final_model(job.phase) {
         return trainer_ended_late(machine, task_row, job_row).map(|()| None);
     }
-    if job.phase.is_over() {
+    // A refusal has paused the job, and stops its trainers. Its reason must stay.
+    let is_halted = job.phase == JobPhase::JOB_PAUSED
+        && task.phase == Phase::PHASE_CANCELLED
+        && machine.has_version(WHOLE_RESULTS);
+    if job.phase.is_over() || is_halted {
         return Ok(None);
     }
     let id = &task.task_id;

@@ -1,9 +1,29 @@
-//! The lines that tell where a train job comes from, and how it was changed.
+//! The lines that tell where a job comes from, and how it was changed.
 
 use raftgrid_proto::v1::{Job, JobSpec};
 
+use super::job_phase::phase_name;
 use crate::limits::LINEAGE_MAX;
-use crate::text_limits::short_hex;
+use crate::machine::Machine;
+use crate::text_limits::{cut, short_hex};
+use crate::versions::WHOLE_RESULTS;
+
+/// Adds the line of a resume. It keeps the earlier command, which the job's spec has lost.
+pub(super) fn add_resume(machine: &Machine<'_>, job: &mut Job, old: &Job) {
+    let spec = old.get_spec();
+    let phase = phase_name(old.phase);
+    let event = match spec.has_train() {
+        true => format!("{phase} after {} rounds, and resumed", old.rounds_committed),
+        false => format!("{phase}, and resumed"),
+    };
+    add(job, event, spec);
+    if job.get_spec().task_data != spec.task_data
+        && machine.has_version(WHOLE_RESULTS)
+        && let Some(line) = job.lineage.last_mut()
+    {
+        *line += &format!("; before: {}", cut(&String::from_utf8_lossy(&spec.task_data)));
+    }
+}
 
 /// Adds a line about an event, with the differences from the spec before it.
 pub(super) fn add(job: &mut Job, mut line: String, old: &JobSpec) {

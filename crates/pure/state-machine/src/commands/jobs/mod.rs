@@ -13,6 +13,8 @@ pub(crate) mod removal;
 pub(crate) mod resumption;
 pub(crate) mod scaling;
 pub(crate) mod schedules;
+mod script_ends;
+mod stale_steps;
 mod step_inputs;
 pub(crate) mod stop;
 pub(crate) mod submission;

@@ -5,19 +5,21 @@
 //! round.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use raftgrid_proto::outputs::{artifact_of, artifacts_of, declared};
-use raftgrid_proto::trainers;
-use raftgrid_proto::v1::{Job, JobRow, TaskRow, TaskStatus};
+use raftgrid_proto::outputs::{artifact_of, artifacts_of, declared, name_of, variant_name};
+use raftgrid_proto::trainers::{self, Role};
+use raftgrid_proto::v1::{Job, JobRow, Task, TaskRow, TaskStatus};
 
 use crate::commands::artifacts::name_versions;
 use crate::commands::lookup;
 use crate::commands::tasks::task_outputs;
 use crate::error::Fault;
+use crate::limits::JOB_OUTPUTS_MAX;
 use crate::machine::Machine;
 use crate::read;
 use crate::rows::{Rows, RowsError};
+use crate::versions::WHOLE_RESULTS;
 
 /// Files that may become the outputs of a job.
 #[derive(Default)]
@@ -56,9 +58,35 @@ impl Outputs {
             tasks
                 .sort_by_key(|row| Reverse(trainers::role(job.get_job(), &row.get_task().task_id)));
         }
+        if read::meta(rows)?.cluster_version >= WHOLE_RESULTS
+            && let Some(ranked) = with_ranks(job.get_job(), &tasks)
+        {
+            return Self::of_ranks(rows, ranked);
+        }
         let mut outputs = Self::default();
         for task in &tasks {
             outputs.add(rows, task)?;
+        }
+        Ok(outputs)
+    }
+
+    /// Takes each file from the lowest rank that has it. The worker of rank 0 has added the others'
+    /// files to its folders. A single file with other content stays beside it.
+    fn of_ranks(rows: &dyn Rows, tasks: BTreeMap<u32, &Task>) -> Result<Self, RowsError> {
+        let mut outputs = Self::default();
+        let mut digests = BTreeSet::new();
+        for (rank, task) in tasks {
+            outputs.has_completed_task = true;
+            for (name, row) in task_outputs::stored(rows, task)? {
+                let name = artifact_of(&task.job_id, &name);
+                let is_folder = !declared(task.get_spec()).any(|it| name_of(it) == name_of(&name));
+                let is_new = digests.insert((name.clone(), row.digest));
+                if !outputs.artifact_ids.contains_key(&name) {
+                    outputs.artifact_ids.insert(name, row.artifact_id);
+                } else if is_new && !is_folder && outputs.artifact_ids.len() < JOB_OUTPUTS_MAX {
+                    outputs.artifact_ids.insert(variant_name(&name, rank), row.artifact_id);
+                }
+            }
         }
         Ok(outputs)
     }
@@ -84,9 +112,15 @@ impl Outputs {
         declared(job.get_spec().get_task()).all(|path| self.has(job, path))
     }
 
+    /// Returns the required outputs that no task has stored.
+    pub(super) fn missing_paths<'a>(&self, job: &'a Job) -> Vec<&'a str> {
+        let required = job.get_spec().get_task().outputs.iter().map(String::as_str);
+        required.filter(|path| !self.has(job, path)).collect()
+    }
+
     /// Returns a reason that names the first required output that is missing.
     pub(super) fn missing(&self, job: &Job) -> Option<String> {
-        let path = job.get_spec().get_task().outputs.iter().find(|path| !self.has(job, path))?;
+        let path = self.missing_paths(job).into_iter().next()?;
         let hint =
             if self.has_completed_task { "; write it, or list it in optional_outputs" } else { "" };
         Some(format!("no task has stored the output {path}{hint}"))
@@ -103,6 +137,20 @@ impl Outputs {
         }
         Ok(())
     }
+}
+
+/// Returns the completed members of a gang or shards of a job by their ranks. Returns `None` for
+/// other trainers, which all write the same files.
+fn with_ranks<'a>(job: &Job, tasks: &'a [TaskRow]) -> Option<BTreeMap<u32, &'a Task>> {
+    let rank = |task: &Task| match trainers::role(job, &task.task_id) {
+        _ if !job.pins_shards => Some(task.get_gang_place().rank),
+        Role::Trainer(shard) => Some(shard),
+        Role::Spare | Role::Retired => None,
+    };
+    let completed =
+        tasks.iter().map(TaskRow::get_task).filter(|it| it.status == TaskStatus::COMPLETED);
+    let ranked = completed.filter_map(|task| Some((rank(task)?, task)));
+    (job.pins_shards || job.get_spec().has_gang()).then(|| ranked.collect())
 }
 
 /// Whether the task's last attempt ran on a node that no third computation has outvoted.

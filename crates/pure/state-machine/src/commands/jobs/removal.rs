@@ -6,12 +6,12 @@
 //! leader proposes DeleteEnded until it is gone. Clients can't read the job during that time.
 
 use raftgrid_proto::groups::{group_of, key_prefix};
-use raftgrid_proto::v1::{CommandReply, DeleteEnded, JobRow, RemoveJob, TaskRow};
+use raftgrid_proto::v1::{CommandReply, DeleteEnded, JobPhase, JobRow, RemoveJob, TaskRow};
 
 use super::outputs;
 use crate::commands::artifacts::artifact_deletion::{CHECKPOINT_KIND, OUTPUT_KIND, end_reference};
 use crate::commands::artifacts::artifact_use;
-use crate::commands::artifacts::{artifact_deletion, names};
+use crate::commands::artifacts::{artifact_deletion, name_versions, names};
 use crate::commands::kv::writes;
 use crate::commands::lookup;
 use crate::commands::tasks::{checkpoint_folders, dependents, stand_ins};
@@ -24,10 +24,49 @@ use crate::read;
 use crate::reply::{in_use, invalid, precondition};
 use crate::rows::{Rows as _, RowsError, Table};
 use crate::tables::{self, ArtifactReferences, JobTable, Reference, TaskTable};
+use crate::text_limits::parse_number;
 
 /// Deletes a job by its name, as a user asked.
 pub(crate) fn remove_job(machine: &mut Machine<'_>, command: &RemoveJob) -> Handled {
     let row = lookup::job(machine, &command.job_id)?;
+    check_may_remove(machine, &row)?;
+    let mut left = ROWS_REMOVED_PER_COMMAND;
+    remove_part(machine, row, &mut left)?;
+    Ok(CommandReply { id: command.job_id.clone(), ..machine.ok() })
+}
+
+/// Frees the names of a pipeline's training for one that begins again. Its final model and its
+/// outputs stay, as `JOB/earlier/NAME`. The leader deletes the rest.
+pub(super) fn make_way(machine: &mut Machine<'_>, mut row: JobRow) -> Result<(), Fault> {
+    check_may_remove(machine, &row)?;
+    let job = row.get_job().clone();
+    let model = read::artifact(&machine.rows, parse_number(&job.model_artifact).unwrap_or(0))?;
+    if let Some(model) = model.filter(|_| job.phase == JobPhase::JOB_COMPLETED) {
+        name_versions::replace(machine, &format!("{}/earlier/model", job.job_id), model)?;
+    }
+    for name in &job.outputs {
+        if let Some((_, output)) = names::newest(&machine.rows, name)? {
+            let earlier = name.replacen("/outputs/", "/earlier/outputs/", 1);
+            name_versions::replace(machine, &earlier, output)?;
+        }
+    }
+    outputs::delete(machine, row.mut_job())?;
+    let mut left = usize::MAX;
+    while !remove_tasks(machine, &mut row, &mut left)? {}
+    hide(machine, row);
+    Ok(())
+}
+
+/// Gives a job a name that no user can choose. The leader then deletes its rows.
+pub(super) fn hide(machine: &mut Machine<'_>, mut row: JobRow) {
+    let name = format!("{}#{}", row.get_job().job_id, row.sequence);
+    machine.delete(Table::JobById, row.get_job().job_id.clone().into_bytes());
+    machine.put_bytes(Table::JobById, name.clone().into_bytes(), keys::number(row.sequence));
+    row.mut_job().job_id = name;
+    JobTable::put(machine, JobRow { deleting: true, parent_sequence: 0, ..row });
+}
+
+fn check_may_remove(machine: &Machine<'_>, row: &JobRow) -> Result<(), Fault> {
     let job = row.get_job();
     if !job.phase.is_over() {
         let why = format!("job {} has not ended", job.job_id);
@@ -40,14 +79,12 @@ pub(crate) fn remove_job(machine: &mut Machine<'_>, command: &RemoveJob) -> Hand
         );
         return Err(precondition(why));
     }
-    if let Some(reference) = find_model_reference(machine, &row)? {
+    if let Some(reference) = find_model_reference(machine, row)? {
         let why =
             format!("{reference} needs a model of job {}; cancel or delete it first", job.job_id);
         return Err(in_use(reference, why));
     }
-    let mut left = ROWS_REMOVED_PER_COMMAND;
-    remove_part(machine, row, &mut left)?;
-    Ok(CommandReply { id: command.job_id.clone(), ..machine.ok() })
+    Ok(())
 }
 
 /// Returns who still needs a model of this job under the name `JOB/model`.

@@ -1,5 +1,5 @@
 //! ResumeJob: continues a paused job, a training that has ended, a job with a checkpoint folder, or
-//! a pipeline at its failed steps.
+//! a pipeline at its failed or outdated steps.
 //!
 //! A task that has ended never changes. So a new task takes its place, with its id and the records
 //! of its attempts. Then the names of its outputs stay the same.
@@ -15,7 +15,7 @@ use raftgrid_proto::v1::{
 use super::job_phase::{has_checkpoint_folder, is_halted, phase_name};
 use super::job_spec::{fill_bundle_digest, trainer_data};
 use super::job_types::TRAIN;
-use super::{dag, job_end, job_spec, lineage, removal, submission};
+use super::{dag, job_end, job_spec, lineage, removal, stale_steps, submission};
 use crate::commands::access::groups;
 use crate::commands::artifacts::artifact_deletion::end_reference;
 use crate::commands::artifacts::{artifact_use, pinned_inputs};
@@ -28,16 +28,15 @@ use crate::commands::training::{
     deadlines, program_changes, quarantine, round_settings, rounds, sites,
 };
 use crate::error::{Fault, Handled};
-use crate::keys;
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{in_use, invalid, precondition};
-use crate::rows::Table;
 use crate::tables::{self, ArtifactReferences, JobTable, Reference, TaskTable};
 use crate::text_limits::{check_bytes, check_spec};
+use crate::versions::WHOLE_RESULTS;
 
 pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled {
-    let mut row = lookup::job(machine, &command.job_id)?;
+    let row = lookup::job(machine, &command.job_id)?;
     let changes = command.get_changes();
     let old = row.get_job().clone();
     if changes.from_round > 0 {
@@ -54,6 +53,15 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
     if row.awaits_model && !row.has_diverged && changes_nothing {
         return resume_storing(machine, row);
     }
+    if dag::is_graph(old.get_spec()) && old.phase.is_over() && machine.has_version(WHOLE_RESULTS) {
+        return resume_pipeline(machine, row, changes);
+    }
+    continue_job(machine, row, changes)
+}
+
+fn continue_job(machine: &mut Machine<'_>, mut row: JobRow, changes: &JobChanges) -> Handled {
+    let old = row.get_job().clone();
+    let has_changes = *changes != JobChanges::default();
     let trains = old.get_spec().field_type == TRAIN;
     let has_ended = old.phase.is_over() || has_checkpoint_folder(&old);
     check_has_halted(machine, &row)?;
@@ -64,24 +72,17 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
             program_changes::apply(machine, &mut row, old.get_spec())?;
         }
     }
-    let phase =
-        if trains { phase_of_resumed_training(row.get_job())? } else { JobPhase::JOB_RUNNING };
+    let phase = if trains { phase_of_resumed_training(&row)? } else { JobPhase::JOB_RUNNING };
     row.restarts_trainers = phase == JobPhase::JOB_STORING;
     row.awaits_model = false;
     row.resumed_round = old.rounds_committed;
-    let job = row.mut_job();
-    job.phase = phase;
-    job.finished_at_ms = 0;
-    job.stopped = false;
-    job.reason.clear();
-    job.result_json.clear();
+    reopen(row.mut_job(), phase);
     if has_ended {
         forget_failures(&mut row);
     }
-    if trains && (has_ended || has_changes) {
-        let event =
-            format!("{} after {} rounds, and resumed", phase_name(old.phase), old.rounds_committed);
-        lineage::add(row.mut_job(), event, old.get_spec());
+    let is_recorded = trains || (has_changes && machine.has_version(WHOLE_RESULTS));
+    if is_recorded && (has_ended || has_changes) {
+        lineage::add_resume(machine, row.mut_job(), &old);
     }
     let row = JobTable::put_and_count(machine, row)?;
     if trains && phase == JobPhase::JOB_RUNNING {
@@ -89,11 +90,50 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
             rounds::reopen(machine, &row)?;
         }
         deadlines::resumed(machine, &row)?;
+        program_changes::withdraw_offers(machine, &row)?;
     }
     if trains || has_ended {
         restart_tasks(machine, &row, &old.get_spec().get_task().bundle_artifact)?;
     }
     Ok(CommandReply { id: old.job_id, ..machine.ok() })
+}
+
+fn resume_pipeline(machine: &mut Machine<'_>, mut row: JobRow, changes: &JobChanges) -> Handled {
+    let old = row.get_job().clone();
+    check_has_no_tasks(&row)?;
+    change_spec(machine, &mut row, changes)?;
+    let spec = row.get_job().get_spec().clone();
+    row.earlier_bundles.push(old.get_spec().get_task().bundle_artifact.clone());
+    row.earlier_bundles.retain(|it| *it != spec.get_task().bundle_artifact);
+    let due = stale_steps::prepare(machine, &row, changes)?;
+    if due.is_empty() {
+        let id = old.job_id;
+        return Err(precondition(format!("job {id} has no step that has failed or is outdated")));
+    }
+    let earlier = row.take_earlier_bundles().into_vec();
+    let mut kept = read::tasks_of_job(&machine.rows, row.sequence)?;
+    kept.retain(|it| due.iter().all(|step| step.sequence != it.sequence));
+    for bundle in &earlier {
+        if kept.iter().any(|it| it.get_task().get_spec().bundle_artifact == *bundle) {
+            row.earlier_bundles.push(bundle.clone());
+        } else {
+            end_reference(machine, bundle, Reference::Job(row.sequence))?;
+        }
+    }
+    reopen(row.mut_job(), JobPhase::JOB_RUNNING);
+    forget_failures(&mut row);
+    lineage::add_resume(machine, row.mut_job(), &old);
+    JobTable::put_and_count(machine, row)?;
+    replace_tasks(machine, &spec, &earlier, due)?;
+    Ok(CommandReply { id: old.job_id, ..machine.ok() })
+}
+
+fn reopen(job: &mut Job, phase: JobPhase) {
+    job.phase = phase;
+    job.finished_at_ms = 0;
+    job.stopped = false;
+    job.reason.clear();
+    job.result_json.clear();
 }
 
 /// Continues a job that was cancelled when it lacked only the files of its last model. It keeps its
@@ -110,6 +150,7 @@ fn resume_storing(machine: &mut Machine<'_>, mut row: JobRow) -> Handled {
 
 fn forget_failures(row: &mut JobRow) {
     row.failed_tasks = 0;
+    row.has_finished_trainer = false;
     row.first_failure = String::new();
     row.gang_failure.clear();
     row.mut_job().gang_user_failures = 0;
@@ -119,7 +160,8 @@ fn forget_failures(row: &mut JobRow) {
 pub(super) fn check_has_halted(machine: &Machine<'_>, row: &JobRow) -> Result<(), Fault> {
     let job = row.get_job();
     let is_stopping = |row: &TaskRow| row.get_task().phase == Phase::PHASE_STOPPING;
-    let is_paused = job.pins_shards && job.phase == JobPhase::JOB_PAUSED;
+    let stops_trainers = job.get_spec().has_train() && machine.has_version(WHOLE_RESULTS);
+    let is_paused = (job.pins_shards || stops_trainers) && job.phase == JobPhase::JOB_PAUSED;
     if is_paused && read::tasks_of_job(&machine.rows, row.sequence)?.iter().any(is_stopping) {
         let id = &job.job_id;
         return Err(precondition(format!(
@@ -129,8 +171,9 @@ pub(super) fn check_has_halted(machine: &Machine<'_>, row: &JobRow) -> Result<()
     Ok(())
 }
 
-/// A training with all its rounds can be resumed only if it has ended before it had its outputs.
-fn phase_of_resumed_training(job: &Job) -> Result<JobPhase, Fault> {
+/// A training with all its rounds can be resumed only if its script hasn't ended well.
+fn phase_of_resumed_training(row: &JobRow) -> Result<JobPhase, Fault> {
+    let job = row.get_job();
     let spec = job.get_spec();
     let rounds = spec.get_train().rounds;
     if rounds > job.rounds_committed.max(job.first_round) {
@@ -142,7 +185,8 @@ fn phase_of_resumed_training(job: &Job) -> Result<JobPhase, Fault> {
         // Its scripts have ended within the limit.
         return Ok(JobPhase::JOB_RUNNING);
     }
-    if lacks_outputs && !job.pins_shards && job.has_model && rounds == job.rounds_committed {
+    let is_unfinished = lacks_outputs || row.failed_tasks > 0;
+    if is_unfinished && !job.pins_shards && job.has_model && rounds == job.rounds_committed {
         return Ok(JobPhase::JOB_STORING);
     }
     Err(precondition(format!(
@@ -172,12 +216,20 @@ fn check_may_restart(row: &JobRow) -> Result<(), Fault> {
     } else if !job.phase.is_over() && !is_halted(job) && (row.open_tasks > 0 || dag::is_graph(spec))
     {
         format!("job {id} is {phase}; to change it, cancel it first")
-    } else if row.open_tasks > 0 {
-        format!("{} tasks of job {id} are still stopping; try again in a moment", row.open_tasks)
     } else {
-        return Ok(());
+        return check_has_no_tasks(row);
     };
     Err(precondition(why))
+}
+
+fn check_has_no_tasks(row: &JobRow) -> Result<(), Fault> {
+    let id = &row.get_job().job_id;
+    match row.open_tasks {
+        0 => Ok(()),
+        open => Err(precondition(format!(
+            "{open} tasks of job {id} are still stopping; try again in a moment"
+        ))),
+    }
 }
 
 /// Applies the changes to the job's spec. The caller writes the row.
@@ -272,16 +324,8 @@ fn rewind(machine: &mut Machine<'_>, old: &JobRow, changes: &JobChanges) -> Hand
         job_end::end_job(machine, old.sequence, JobPhase::JOB_CANCELLED, "")?;
     }
     let mut replaced = JobTable::get(machine, old.sequence)?;
-    // No user can choose this name.
-    replaced.mut_job().job_id = format!("{}#{}", job.job_id, old.sequence);
-    replaced.deleting = true;
     let outputs = replaced.mut_job().take_outputs();
-    machine.put_bytes(
-        Table::JobById,
-        replaced.get_job().job_id.clone().into_bytes(),
-        keys::number(old.sequence),
-    );
-    JobTable::put(machine, JobRow { parent_sequence: 0, ..replaced });
+    removal::hide(machine, replaced);
     let mut new =
         submission::make_job(machine, &spec, (&job.principal, old.parent_sequence), Some(&origin))?;
     old.pinned_inputs
@@ -302,7 +346,7 @@ fn rewind(machine: &mut Machine<'_>, old: &JobRow, changes: &JobChanges) -> Hand
         if is_retired(new.get_job(), &task) {
             removal::remove_all_outputs(machine, &task)?;
         } else {
-            restart(machine, &spec, "", TaskRow { job_sequence: new.sequence, ..task })?;
+            restart(machine, &spec, &[], TaskRow { job_sequence: new.sequence, ..task })?;
         }
     }
     end_reference(
@@ -347,17 +391,28 @@ pub(super) fn restart_tasks(
     if due.is_empty() && kept.iter().all(|row| tables::is_over(row.get_task())) {
         return Err(precondition(format!("job {} has no failed step", spec.name)));
     }
+    replace_tasks(machine, spec, &[old_bundle.to_owned()], due)?;
+    let is_used = kept.iter().any(|row| row.get_task().get_spec().bundle_artifact == old_bundle);
+    if old_bundle != spec.get_task().bundle_artifact && !is_used {
+        end_reference(machine, old_bundle, Reference::Job(job_row.sequence))?;
+    }
+    Ok(())
+}
+
+/// The tasks that have one of the `old_bundles` get the job's.
+fn replace_tasks(
+    machine: &mut Machine<'_>,
+    job: &JobSpec,
+    old_bundles: &[String],
+    due: Vec<TaskRow>,
+) -> Result<(), Fault> {
     for row in &due {
         check_is_resolved(machine, row)?;
         dependents::stop_waiting(machine, row)?;
     }
     for row in due {
         TaskTable::delete(machine, &row)?;
-        restart(machine, spec, old_bundle, row)?;
-    }
-    let is_used = kept.iter().any(|row| row.get_task().get_spec().bundle_artifact == old_bundle);
-    if old_bundle != spec.get_task().bundle_artifact && !is_used {
-        end_reference(machine, old_bundle, Reference::Job(job_row.sequence))?;
+        restart(machine, job, old_bundles, row)?;
     }
     Ok(())
 }
@@ -366,7 +421,7 @@ pub(super) fn restart_tasks(
 fn restart(
     machine: &mut Machine<'_>,
     job: &JobSpec,
-    old_bundle: &str,
+    old_bundles: &[String],
     mut old: TaskRow,
 ) -> Result<(), Fault> {
     let mut task = old.take_task();
@@ -377,7 +432,7 @@ fn restart(
     } else {
         (job.get_task().clone(), job.task_data.clone())
     };
-    if job.field_type != TRAIN && spec.bundle_artifact == old_bundle {
+    if job.field_type != TRAIN && old_bundles.contains(&spec.bundle_artifact) {
         spec.bundle_artifact.clone_from(&job.get_task().bundle_artifact);
     }
     if spec.deadline_unix_ms <= machine.now_ms() {

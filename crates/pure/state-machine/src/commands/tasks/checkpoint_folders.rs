@@ -34,6 +34,7 @@ pub(crate) fn attach(machine: &mut Machine<'_>, task: &TaskRow) -> Result<(), Fa
     });
     row.task_sequence = task.sequence;
     row.has_gone_back = false;
+    row.damaged_versions.clear();
     row.mut_status().failures = 0;
     put(machine, &row);
     Ok(())
@@ -66,7 +67,8 @@ pub(super) fn choose(
     machine: &Machine<'_>,
     row: &CheckpointsRow,
 ) -> Result<Option<NameVersion>, Fault> {
-    let snapshots = snapshots::list(machine, &row.get_status().owner)?;
+    let mut snapshots = snapshots::list(machine, &row.get_status().owner)?;
+    snapshots.retain(|snapshot| !row.damaged_versions.contains(&snapshot.version));
     let goes_back = row.get_status().failures >= NEWEST_SNAPSHOT_TRIES && snapshots.len() > 1;
     Ok(snapshots.into_iter().nth(usize::from(goes_back)))
 }

@@ -16,6 +16,7 @@ use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition};
 use crate::text_limits::{cut, encode};
+use crate::versions::WHOLE_RESULTS;
 
 pub(crate) fn update(machine: &mut Machine<'_>, command: &UpdateCheckpoints) -> Handled {
     let task = lookup::leased_task(machine, &command.task_id, command.epoch)?;
@@ -24,7 +25,15 @@ pub(crate) fn update(machine: &mut Machine<'_>, command: &UpdateCheckpoints) -> 
     };
     let mut response = UpdateCheckpointsResponse::new();
     match &command.get_update().kind {
-        None => return Err(invalid("update", "must be set")),
+        Some(Update::discard(_)) if machine.has_version(WHOLE_RESULTS) => {
+            snapshots::delete_unused_chunks(machine, &row.get_status().owner)?;
+        }
+        Some(Update::damaged_version(version)) if machine.has_version(WHOLE_RESULTS) => {
+            note_damage(machine, &mut row, *version)?;
+        }
+        None | Some(Update::discard(_) | Update::damaged_version(_)) => {
+            return Err(invalid("update", "must be set"));
+        }
         Some(Update::begin(_)) => response = begin(machine, &mut row, &task)?,
         Some(Update::commit(snapshot)) => commit(machine, &mut row, &task, snapshot)?,
         Some(Update::warning(text)) => row.mut_status().warning = cut(text),
@@ -82,10 +91,27 @@ fn commit(
     if snapshot.has_new_checkpoint {
         checkpoint_folders::note_progress(row, task.open_epoch);
     }
+    if snapshot.is_final && machine.has_version(WHOLE_RESULTS) {
+        row.final_epoch = task.open_epoch;
+    }
     let status = row.mut_status();
     status.version = version;
     status.stored_ms = machine.now_ms();
     status.newest = cut(&snapshot.newest);
+    Ok(())
+}
+
+/// Fails if no other snapshot is left.
+fn note_damage(machine: &Machine<'_>, row: &mut CheckpointsRow, version: u64) -> Result<(), Fault> {
+    let name = snapshots_name(&row.get_status().owner);
+    let all = snapshots::list(machine, &row.get_status().owner)?;
+    let is_damaged = |known: &u64| *known == version || row.damaged_versions.contains(known);
+    let damaged = Vec::from_iter(all.iter().map(|it| it.version).filter(is_damaged));
+    if damaged.len() == all.len() {
+        return Err(precondition(format!("all versions of {name} are damaged")));
+    }
+    row.damaged_versions = damaged;
+    add_note(row, format!("{name}@{version} is damaged, so an attempt has got an older snapshot"));
     Ok(())
 }
 

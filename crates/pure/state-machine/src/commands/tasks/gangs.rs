@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 
 use protobuf::SingularPtrField;
+use raftgrid_proto::outputs;
 use raftgrid_proto::v1::{
     Assign, GangFailure, GangPlace, JobRow, Node, Phase, TaskRow, TaskStatus,
 };
@@ -246,7 +247,7 @@ fn decide_end(machine: &Machine<'_>, job_row: &JobRow) -> Result<Option<JobEnd>,
     let unfinished = |row: &&TaskRow| !tables::is_over(row.get_task());
     let interrupted =
         rows.iter().filter(unfinished).any(|row| was_placed(row, job.gang_generation));
-    if !interrupted {
+    if !interrupted || has_stored_result(machine, job_row, &rows)? {
         return Ok(Some(JobEnd::Done));
     }
     let left = rows.iter().filter(unfinished).count();
@@ -259,6 +260,19 @@ fn decide_end(machine: &Machine<'_>, job_row: &JobRow) -> Result<Option<JobEnd>,
         return Ok(Some(JobEnd::Failed(reason)));
     }
     Ok(None)
+}
+
+/// Whether the last snapshot proves that all programs have succeeded. It has all their results,
+/// unless the job has outputs.
+fn has_stored_result(
+    machine: &Machine<'_>,
+    job_row: &JobRow,
+    members: &[TaskRow],
+) -> Result<bool, Fault> {
+    let Some(folder) = read::checkpoints_of_job(&machine.rows, job_row)? else { return Ok(false) };
+    let has_outputs = outputs::declared(job_row.get_job().get_spec().get_task()).next().is_some();
+    let is_of_result = |row: &TaskRow| row.get_task().lease_epoch == folder.final_epoch;
+    Ok(folder.final_epoch != 0 && !has_outputs && members.iter().any(is_of_result))
 }
 
 /// Decides whether the job ends because a member left its node before it had ended. It can't

@@ -161,7 +161,7 @@ fn job_has_ended(machine: &Machine<'_>, row: &TaskRow) -> Result<bool, Fault> {
     let is_dispensable = job.get_job().pins_shards
         && job.get_job().stopped
         && !trainers::is_essential(job.get_job(), &row.get_task().task_id);
-    Ok(is_unneeded || is_dispensable || !starts_tasks(&job))
+    Ok(is_unneeded || is_dispensable || job.has_finished_trainer || !starts_tasks(&job))
 }
 
 fn starts_tasks(job: &JobRow) -> bool {

@@ -182,6 +182,7 @@ fn check(command: &CommitGradient) -> Result<(), Fault> {
     check_bytes("state_holder", holder_bytes, SLICE_PORT_BYTES_MAX)?;
     check_bytes("batches", description.get_batches().compute_size() as usize, ID_BYTES_MAX)?;
     check_bytes("sketch", description.sketch.len(), SKETCH_BYTES_MAX)?;
+    check_bytes("state_blake3", description.state_blake3.len(), 32)?;
     check_bytes("model_blake3", description.model_blake3.len(), 32)?;
     check_bytes("shard_state_artifact", description.shard_state_artifact.len(), ID_BYTES_MAX)
 }

@@ -1,12 +1,14 @@
 //! A change of a training's code or arguments applies only to new steps. So no step from before it
 //! may be computed again.
 
-use raftgrid_proto::v1::{JobRow, JobSpec, TaskSpec};
+use raftgrid_proto::v1::{JobRow, JobSpec, TaskSpec, WithdrawGradient};
 
+use super::offers;
 use crate::error::Fault;
 use crate::machine::Machine;
 use crate::reply::precondition;
-use crate::views;
+use crate::versions::WHOLE_RESULTS;
+use crate::{read, views};
 
 /// Records a change since the spec `old`, or refuses it if a trainer would have to replay steps.
 /// The caller writes the job.
@@ -23,7 +25,7 @@ pub(crate) fn apply(
         let before = |round| views::previous_contribution(&machine.rows, job_row, round, shard);
         let mut last = before(job.rounds_committed + 1)?;
         if last.has_holder() {
-            // Its trainer has ended, so it will be withdrawn.
+            // `withdraw_offers` follows.
             last = before(job.rounds_committed)?;
         }
         let has_donor = last.round < job.rounds_committed
@@ -45,6 +47,28 @@ pub(crate) fn apply(
     Ok(())
 }
 
+/// Call it when a resume has written the job. A sum of the old program's offers may be under way,
+/// and would commit steps whose states the new program can't compute.
+pub(crate) fn withdraw_offers(machine: &mut Machine<'_>, job_row: &JobRow) -> Result<(), Fault> {
+    if job_row.program_position != machine.position.get() || !machine.has_version(WHOLE_RESULTS) {
+        return Ok(());
+    }
+    let job = job_row.get_job();
+    let open = read::contributions(&machine.rows, job_row.sequence, job.rounds_committed)?;
+    for row in open.iter().filter(|row| row.has_holder()) {
+        let withdrawal = WithdrawGradient {
+            job_id: job.job_id.clone(),
+            round: row.round,
+            shard: row.shard,
+            position: row.position,
+            reason: "the job has got other code or arguments".to_owned(),
+            ..WithdrawGradient::default()
+        };
+        offers::withdraw(machine, &withdrawal)?;
+    }
+    Ok(())
+}
+
 /// Returns the parts of a spec that can change the result of a step.
 fn program(spec: &JobSpec) -> impl PartialEq + '_ {
     // The pattern is exhaustive, so that a new field needs a decision here.
@@ -57,6 +81,7 @@ fn program(spec: &JobSpec) -> impl PartialEq + '_ {
         // Its digest stands for it.
         bundle_artifact: _,
         resources: _,
+        gpus_if_any: _,
         max_retries: _,
         retries_given: _,
         start_timeout_ms: _,

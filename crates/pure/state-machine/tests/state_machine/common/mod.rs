@@ -47,6 +47,12 @@ impl World {
         world
     }
 
+    /// Turns on the rules of the newest cluster version.
+    pub fn raise_version(&mut self) {
+        let version = raftgrid_state_machine::CLUSTER_VERSION;
+        self.ok(Kind::set_cluster_version(SetClusterVersion { version, ..Default::default() }));
+    }
+
     /// Runs a waiting task on node-a until it ends with `status`.
     pub fn end(&mut self, task_id: &str, status: TaskStatus) {
         let epoch = self.assign(task_id, "node-a");

@@ -1,0 +1,42 @@
+//! Runs the attempts of a seed's job, one after another.
+
+use std::collections::BTreeMap;
+
+use raftgrid_checkpoints::core::manifest::Manifest;
+
+use crate::attempt::{Attempt, Ending};
+use crate::model::{Checked, Violation, top_of};
+use crate::world::World;
+
+#[derive(Debug)]
+pub struct Outcome {
+    pub violation: Option<Violation>,
+    /// How often each kind of event has happened.
+    pub counts: BTreeMap<&'static str, u64>,
+}
+
+/// Runs a seed. `sink` gets a line for each event.
+pub fn run(seed: u64, sink: Option<&dyn Fn(&str)>) -> Outcome {
+    let mut world = World::new(seed, sink);
+    world.trace(|| format!("{:?}\n{:?}", world.script, world.setting));
+    let violation = run_attempts(&mut world).err();
+    Outcome { violation, counts: world.counts }
+}
+
+fn run_attempts(world: &mut World<'_>) -> Checked {
+    loop {
+        world.attempt += 1;
+        world.count("attempts");
+        let given = world.store.newest().cloned().unwrap_or_default();
+        let newest = world.restore_all(&given)?;
+        let top = newest.as_deref().map_or("none", top_of);
+        let step = world.model.check_resume(top, &world.found_by_ranks(top))?;
+        world.trace(|| format!("attempt {} resumes from {top}", world.attempt));
+        let given = Manifest { storage: world.storage(0), ..given };
+        match Attempt::new(world, &given, newest, step).run(world)? {
+            Ending::Interrupted => {}
+            Ending::Complete => return world.check_result(),
+            Ending::Refused(reason) => return world.check_refusal(&reason),
+        }
+    }
+}

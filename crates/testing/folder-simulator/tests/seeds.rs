@@ -1,0 +1,43 @@
+//! Random programs keep the invariants, and each invariant catches a planted bug.
+
+use raftgrid_folder_simulator::run;
+
+#[cfg(not(feature = "mutants"))]
+#[test]
+fn no_program_breaks_an_invariant() {
+    let mut completed = 0;
+    for seed in 1..=400 {
+        let outcome = run(seed, None);
+        assert_eq!(outcome.violation, None, "replay: raftgrid-folder-sim --seed {seed} --trace");
+        completed += outcome.counts.get("completed").unwrap_or(&0);
+    }
+    assert!(completed > 380, "only {completed} jobs have completed");
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+fn each_planted_bug_breaks_its_invariant() {
+    let bugs = [
+        ("folder_teams_ignored", '1'),
+        ("folder_answer_is_not_fresh", '1'),
+        ("folder_lowest_rank_wins", '1'),
+        ("folder_deletion_takes_later_files", '4'),
+        ("folder_restore_deletes_all", '2'),
+        ("folder_newest_by_time", '3'),
+        ("folder_all_saves_wanted", '4'),
+        ("folder_logs_delay", '4'),
+        ("folder_remnants_stay", '5'),
+        ("folder_chunks_stay", '5'),
+    ];
+    let mut missed = Vec::new();
+    for (name, invariant) in bugs {
+        raftgrid_base::mutant::set(name);
+        let is_caught = |seed: &u64| {
+            run(*seed, None).violation.is_some_and(|it| it.to_string().starts_with(invariant))
+        };
+        let seed = (1..3_000).find(is_caught);
+        println!("{name}: invariant {invariant}, seed {seed:?}");
+        missed.extend(seed.is_none().then_some(name));
+    }
+    assert_eq!(missed, [""; 0], "no invariant has noticed these bugs");
+}

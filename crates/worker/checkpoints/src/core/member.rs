@@ -1,0 +1,143 @@
+//! What each member of a gang does with its folder: it reports its changes, and obeys the plan.
+//!
+//! Its caller repeats these steps: `may_have_open_files`, `look`, send the `report`, `obey`.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use raftgrid_base::mutant;
+
+use super::disk::Disk;
+use super::listing::{Entries, Listing, Seen};
+use super::manifest::Manifest;
+use super::messages::{Answer, Plan, Program, Report, Start, Upload, Wanted};
+use super::rules::Rules;
+pub use super::tracker::Moment;
+use super::tracker::Tracker;
+
+/// What the caller must do with its upload. It has at most one.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Duty {
+    Continue,
+    /// Cancel it, and delete its copies.
+    Cancel,
+    /// Cancel it, and start one with these files.
+    Start(Vec<Wanted>),
+}
+
+pub struct Member {
+    rank: u32,
+    tracker: Tracker,
+    report: Report,
+    /// Of the order that it carries out.
+    serial: Option<u64>,
+    /// The progress of that order, from before the current look. `None` while files are copied.
+    upload: Option<Upload>,
+    /// From the newest plan.
+    seen: Seen,
+    seen_while_running: Seen,
+}
+
+impl Member {
+    /// Call it after the restore, and before the program starts. `given` is the snapshot as this
+    /// member has got it.
+    pub fn start(
+        disk: &mut dyn Disk,
+        rank: u32,
+        given: &Manifest,
+        start: Start,
+        rules: &Rules,
+    ) -> io::Result<Self> {
+        let mut tracker = Tracker::start(disk, given, rules)?;
+        let listing = tracker.first_look(disk)?.clone();
+        Ok(Self {
+            rank,
+            tracker,
+            report: Report { start, listing, ..Report::default() },
+            serial: None,
+            upload: None,
+            seen: Seen::default(),
+            seen_while_running: Seen::default(),
+        })
+    }
+
+    pub fn report(&self) -> &Report {
+        &self.report
+    }
+
+    /// Returns the content of the folder at the last look.
+    pub fn present(&self) -> &Entries {
+        self.tracker.present()
+    }
+
+    /// Call it when the program was frozen. It has been quiet, but that proves nothing.
+    pub fn restart_quiet_times(&mut self, now_ms: u64) {
+        self.tracker.restart_quiet_times(now_ms);
+    }
+
+    /// Begins a look. Returns whether `look` needs the open files, which cost time to find.
+    /// `upload` is the progress of the upload, once its files are copied.
+    pub fn may_have_open_files(
+        &mut self,
+        disk: &mut dyn Disk,
+        now_ms: u64,
+        upload: Option<Upload>,
+    ) -> io::Result<bool> {
+        self.upload = upload;
+        Ok(self.tracker.is_being_written(disk, now_ms)? || self.must_answer())
+    }
+
+    fn must_answer(&self) -> bool {
+        self.upload.is_some() && self.report.answer.as_ref().map(|it| it.serial) != self.serial
+    }
+
+    /// Brings the report up to date.
+    pub fn look(
+        &mut self,
+        disk: &mut dyn Disk,
+        moment: Moment,
+        program: Program,
+        open: &BTreeSet<String>,
+    ) -> io::Result<()> {
+        let listing = self.tracker.look(disk, moment, open)?.clone();
+        self.answer(&listing);
+        self.report.listing = listing;
+        self.report.has_resumed = self.tracker.has_resumed();
+        self.report.program = program;
+        match program {
+            Program::Interrupted => {
+                self.report.seen_while_running = self.seen_while_running.clone()
+            }
+            Program::Running | Program::Succeeded => self.seen_while_running = self.seen.clone(),
+        }
+        Ok(())
+    }
+
+    /// The first listing after the copy stays in the answer, because the program may then go on.
+    fn answer(&mut self, listing: &Listing) {
+        let listing = match self.report.answer.take() {
+            Some(answer) if Some(answer.serial) == self.serial => answer.listing,
+            _ if mutant::on("folder_answer_is_not_fresh") => self.report.listing.clone(),
+            _ => listing.clone(),
+        };
+        let progress = self.serial.zip(self.upload.take());
+        self.report.answer = progress.map(|(serial, upload)| Answer { serial, listing, upload });
+    }
+
+    pub fn obey(&mut self, disk: &mut dyn Disk, plan: &Plan, now_ms: u64) -> Duty {
+        self.seen.clone_from(&plan.seen);
+        self.tracker.hear(&plan.seen, plan.has_saved);
+        let reported = plan.seen.0.get(self.rank as usize).copied().unwrap_or_default();
+        for top in plan.remnants.get(&self.rank).into_iter().flatten() {
+            self.tracker.delete_remnant(disk, top, reported, now_ms);
+        }
+        let serial = plan.order.as_ref().map(|order| order.serial);
+        if std::mem::replace(&mut self.serial, serial) == serial {
+            return Duty::Continue;
+        }
+        match &plan.order {
+            Some(order) => Duty::Start(order.wanted.get(&self.rank).cloned().unwrap_or_default()),
+            None => Duty::Cancel,
+        }
+    }
+}
