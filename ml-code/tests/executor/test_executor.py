@@ -194,7 +194,7 @@ def test_a_killed_script_attaches_again(local, spawn, tmp_path):
     assert gridctl("kv", "ls", "executors/") == []
 
 
-def test_a_call_never_gets_the_stored_result_of_another_one(local, caplog):
+def test_a_call_never_gets_the_stored_result_of_another_one(local):
     for rate in "12":
         with raftgrid.Executor("rates") as executor:
             assert executor.options(env={"RATE": rate}).submit(os.getenv, "RATE").result() == rate
@@ -207,10 +207,11 @@ def test_a_call_never_gets_the_stored_result_of_another_one(local, caplog):
     settings.write_text("old")
     with raftgrid.Executor("rates", folder=".") as executor:
         settings.write_text("newer")
-        assert executor.submit(settings.read_text).result() == "old"
-    assert "settings.yaml has changed" in caplog.text
-    with raftgrid.Executor("rates", folder=".") as executor:
         assert executor.submit(settings.read_text).result() == "newer"
+        settings.write_text("newest")
+        assert executor.submit(settings.read_text).result() == "newest"
+        Path("added.txt").write_text("added")
+        assert executor.submit(Path("added.txt").read_text).result() == "added"
 
 
 def test_it_warns_of_open_calls_that_the_script_no_longer_makes(local, tmp_path, caplog):

@@ -7,6 +7,7 @@ import pytest
 from dev_cluster import SOURCES
 
 from raftgrid.executor._blobs import Blobs
+from raftgrid.executor._heartbeat import Caller
 from raftgrid.executor._messages import Call
 from raftgrid.executor._pickling import dump_call, load_outcome
 from raftgrid.executor._runner import Runner
@@ -55,7 +56,7 @@ def test_the_next_attempt_runs_exactly_the_calls_without_a_stored_outcome(tmp_pa
 
     def run(keys, epoch):
         open(log, "w").close()
-        Runner(Store(keys), Blobs(None, ""), "task", epoch).run(lambda: False)
+        Runner(Store(keys), Caller(keys), Blobs(None, ""), "task", epoch).run(lambda: False)
         with open(log) as file:
             return Counter(map(int, file))
 

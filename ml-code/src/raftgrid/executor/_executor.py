@@ -11,7 +11,6 @@ import os
 import re
 import secrets
 import threading
-import time
 from collections import Counter
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Callable, Dict, NamedTuple, Optional, Tuple, TypeVar
@@ -22,13 +21,14 @@ from .._generated.wire_limits import EXECUTOR_POOLS_MAX
 from ..client import _cluster_users
 from ..client._client import Client, StrPath
 from ..errors import NotPicklable, RaftgridError, Refused, Unavailable
-from . import _ended
+from . import _ended, _packages
 from ._arguments import Arguments
 from ._blobs import Blobs
 from ._fingerprint import fingerprint
 from ._fleet import Fleet
 from ._folder import Folders
 from ._future import CallFuture
+from ._heartbeat import Heartbeat
 from ._local_modules import LocalModules, Modules
 from ._messages import python_version
 from ._pickling import Invocation, dump_call
@@ -44,7 +44,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _STATES = ("failed", "waiting", "running", "finished")
-_EDIT_CHECK_S = 1.0
 
 
 class Executor(concurrent.futures.Executor):
@@ -62,8 +61,7 @@ class Executor(concurrent.futures.Executor):
         client: the cluster. The default is `Client()`.
         max_workers: calls with equal options that run at once, at most 256. The default is the
             number of slots in the cluster.
-        folder: has files that the calls read. The workers get it as it is now, and run the calls in
-            it.
+        folder: has files that the calls read. Each call runs in it, as it was at `submit`.
         run_timeout_s: a call that runs for longer is killed, and its future raises CallTimedOut.
         task: keys of the section [task] of a job file, such as `gpus=1` or
             `requirements=["scipy"]`.
@@ -101,9 +99,8 @@ class Executor(concurrent.futures.Executor):
         defaults = _Options(PoolSpec({}, path, "", python_version()), None, math.inf)
         view = View(self._submit, self._folders, self.max_workers, defaults)
         self._view = view.options(run_timeout_s=run_timeout_s, **task)
-        in_folder = self._folders.copy_of(*self._view.chosen.spec.paths()).files if path else ()
-        self._modules = LocalModules(frozenset(in_folder), path)
-        self._edit_check_due = 0.0
+        self._modules: Dict[str, LocalModules] = {}
+        """By the digest of the folder's newest copy."""
         self._lock = threading.RLock()
         self._closing = threading.Lock()
         self._admission = threading.Condition()
@@ -252,7 +249,8 @@ class Executor(concurrent.futures.Executor):
                 self._check_room_for_pool()
                 pool_id = fingerprint(text)[:16]
                 self._keys.compare_and_set(f"specs/{pool_id}", text, 0)
-                store = Store(self._connection.keys(f"{self._keys.prefix}{pool_id}/"))
+                keys = self._connection.keys(f"{self._keys.prefix}{pool_id}/")
+                store = Store(keys)
                 fleet = Fleet(
                     self._connection,
                     store,
@@ -260,6 +258,7 @@ class Executor(concurrent.futures.Executor):
                     PoolSpec(*json.loads(text)),
                     self._folders,
                     self._blobs.prefix,
+                    Heartbeat(keys, keeps_calls=self.name is not None),
                 )
                 pool = Pool(
                     store,
@@ -277,7 +276,8 @@ class Executor(concurrent.futures.Executor):
         if len(self._pools) >= EXECUTOR_POOLS_MAX:
             raise Refused(
                 f"this executor has {EXECUTOR_POOLS_MAX} sets of options or versions of its "
-                "folder; try: pass what varies as an argument, or a new executor"
+                "folder; try: pass what varies as an argument, and name the files that your "
+                "script writes in .raftgridignore"
             )
 
     def _best_earlier(self, key: str, wanted: Optional[Pool]) -> Tuple[Pool, int, str]:
@@ -304,12 +304,12 @@ class Executor(concurrent.futures.Executor):
 
     def _submit_admitted(self, view: View, invocation: Invocation) -> CallFuture[Any]:
         pickled = dump_call(invocation)
+        self._folders.forget_outdated()
+        outdated = view.refresh()
+        if outdated is not None:
+            self._dismiss(outdated)
         pool = self._pool(view.spec_text)
-        # A check for each call of a long burst would cost more than the calls.
-        if pool.is_idle or time.monotonic() >= self._edit_check_due:
-            self._folders.warn_of_edits()
-            self._edit_check_due = time.monotonic() + _EDIT_CHECK_S
-        modules = self._modules.needed_by(pickled.modules)
+        modules = self._modules_for(view.chosen.spec).needed_by(pickled.modules)
 
         def add(key: str) -> CallFuture[Any]:
             call = self._arguments.put(pickled.pieces, modules.blob)
@@ -325,11 +325,26 @@ class Executor(concurrent.futures.Executor):
             self._reused.add()
         return future
 
+    def _dismiss(self, spec_text: str) -> None:
+        """Lets the runners with an outdated folder end after their calls."""
+        with self._lock:
+            if pool := self._pools.get(spec_text):
+                pool.release_idle_runners()
+
+    def _modules_for(self, spec: PoolSpec) -> LocalModules:
+        with self._lock:
+            if spec.files not in self._modules:
+                copy = self._folders.find(spec.files) if spec.folder else None
+                in_folder = copy.files if copy else frozenset()
+                self._modules[spec.files] = LocalModules(in_folder, spec.folder)
+            return self._modules[spec.files]
+
     def _find_call(
         self, options: _Options, invocation: Invocation, modules: Modules, pool: Pool
     ) -> Tuple[str, Optional[CallFuture[Any]]]:
         """Returns the key of a call with a name, and its future if it needs no new one."""
-        code = (options.spec.files, options.spec.environment, modules.identity)
+        identity = (*modules.identity, *_packages.versions(modules.installed))
+        code = (options.spec.files, options.spec.environment, identity)
         try:
             key = options.key or fingerprint((code, invocation))
         except RecursionError:
@@ -408,6 +423,16 @@ class View(concurrent.futures.Executor):
         self._max_workers = max_workers  # for Dask
         self.chosen = chosen
         self.spec_text = json.dumps(chosen.spec, sort_keys=True)
+
+    def refresh(self) -> Optional[str]:
+        """Takes the newest copy of the folder. Returns the earlier `spec_text` if that differs."""
+        spec = self.chosen.spec.with_newest_files(self._folders)
+        if spec.files == self.chosen.spec.files:
+            return None
+        outdated = self.spec_text
+        self.spec_text = json.dumps(spec, sort_keys=True)
+        self.chosen = self.chosen._replace(spec=spec)
+        return outdated
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> CallFuture[T]:
         """Like `Executor.submit`."""

@@ -18,6 +18,7 @@ from ..client._connection import JOBS, TASKS, Connection
 from ..client._job_file import read_dict
 from ..errors import NotFound, Refused
 from ._folder import Folders
+from ._heartbeat import Heartbeat
 from ._messages import FAILED, Outcome
 from ._spec import PoolSpec
 from ._store import Store
@@ -44,12 +45,15 @@ class Fleet:
         spec: PoolSpec,
         folders: Folders,
         blob_prefix: str,
+        heartbeat: Heartbeat,
     ) -> None:
         self._connection = connection
         self._store = store
         self._name = name
         self._spec = spec
+        self._folder_copy = folders.find(spec.files)
         self._folders = folders
+        self._heartbeat = heartbeat
         self._blob_prefix = blob_prefix
         self._own_jobs: Set[str] = set()
         self._seen_failures: Set[str] = set()
@@ -62,6 +66,7 @@ class Fleet:
     def check(self, max_workers: int) -> Optional[str]:
         """Starts the runners that are missing. Returns the reason if no runner can run the waiting
         calls."""
+        self._heartbeat.keep_beating()
         names = self._store.last_work_queue().jobs
         jobs = [job for job in map(self._job, names) if job is not None]
         own = [it.job for it in jobs if it.job.job_id in self._own_jobs]
@@ -154,11 +159,22 @@ class Fleet:
         job = dict(name=name, type="python", python=python, task=task, array={"count": count})
         folder, _ = self._spec.paths()
         spec = read_dict(self._connection, {**job, "folder": Path(folder)} if folder else job).spec
-        if (bundle := self._spec.bundle(self._folders)) is not None:
-            _submission.upload_bundle(self._connection, spec, bundle)
+        if folder:
+            _submission.upload_bundle(self._connection, spec, self._bundle())
         self._store.update(lambda work_queue: work_queue.jobs.append(name))
         _submission.send(self._connection, spec)
         self._own_jobs.add(name)
+
+    def _bundle(self) -> bytes:
+        """Raises Refused if the files are those of an earlier run, and gone."""
+        copy = self._folder_copy or self._folders.copy_of(*self._spec.paths())
+        if copy.digest != self._spec.files:
+            folder, _ = self._spec.paths()
+            raise Refused(f"the files of {folder} have changed; try: submit the call again")
+        return copy.tar
+
+    def stop_heartbeat(self) -> None:
+        self._heartbeat.stop()
 
     def _note_failures(self, job: str) -> None:
         """A runner that has failed without a claim has failed because of its node."""

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import hashlib
-import logging
 import threading
+import time
+import weakref
 from pathlib import Path
 from typing import Dict, Iterable, List, Optional, Tuple
 
+from .._common.limits import FOLDER_CHECK_SHARE
 from ..client._packing import bundle_content, to_tar
-
-_log = logging.getLogger("raftgrid.executor")
 
 
 class Edits:
@@ -28,46 +28,69 @@ class Edits:
 
 
 class FolderCopy:
-    """The bundle that a job would upload. So later edits reach no runner, and `digest` names the
-    files of each result. Raises Refused if the folder can't be uploaded.
+    """The bundle that a job would upload. `digest` names the files of each result. Raises Refused
+    if the folder can't be uploaded.
 
     requirements: the path of a file in the folder that travels even if it is ignored, or "".
     """
 
     def __init__(self, folder: str, requirements: str) -> None:
-        needed = [Path(requirements)] if requirements else []
-        entries = bundle_content(Path(folder), needed).entries
+        self._folder = Path(folder)
+        self._needed = [Path(requirements)] if requirements else []
+        entries = bundle_content(self._folder, self._needed).entries
         self.files = frozenset(path for path in entries.values() if path.is_file())
-        self._edits = Edits(self.files)
+        self._edits = Edits(_without_logs(self.files))
+        self._folders = [self._folder, *(path for path in entries.values() if path.is_dir())]
+        self._edits_of_folders = Edits(self._folders)
         self.tar = to_tar(entries)
         self.digest = hashlib.sha256(self.tar).hexdigest()[:32]
 
-    def warn_of_edits(self) -> None:
-        if edited := self._edits.take():
-            _log.warning(
-                "%s has changed, but the calls get the files that this executor began with; "
-                "try: a new Executor, or name the file in .raftgridignore if no call reads it",
-                edited[0],
-            )
+    def is_outdated(self) -> bool:
+        if self._edits.take():
+            return True
+        if not self._edits_of_folders.take():
+            return False
+        # A folder also changes with a file that doesn't travel, such as `__pycache__`.
+        self._edits_of_folders = Edits(self._folders)
+        entries = bundle_content(self._folder, self._needed).entries
+        new = _without_logs(set(entries.values()) - self.files - set(self._folders))
+        return bool(new)
+
+
+def _without_logs(paths: Iterable[Path]) -> List[Path]:
+    """The script's own log grows all the time, and each new copy needs new runners."""
+    return [path for path in paths if path.suffix not in (".log", ".out", ".err")]
 
 
 class Folders:
-    """Copies each folder of an executor at its first use."""
+    """Copies each folder of an executor at its first use, and again when it has changed."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._copies: Dict[Tuple[str, str], FolderCopy] = {}
+        self._newest: Dict[Tuple[str, str], FolderCopy] = {}
+        self._by_digest: weakref.WeakValueDictionary[str, FolderCopy]
+        self._by_digest = weakref.WeakValueDictionary()
+        self._check_due = 0.0
 
     def copy_of(self, folder: str, requirements: str) -> FolderCopy:
         with self._lock:
-            if (folder, requirements) not in self._copies:
-                self._copies[folder, requirements] = FolderCopy(folder, requirements)
-            return self._copies[folder, requirements]
+            if (folder, requirements) not in self._newest:
+                copy = FolderCopy(folder, requirements)
+                self._newest[folder, requirements] = copy
+                self._by_digest[copy.digest] = copy
+            return self._newest[folder, requirements]
 
-    def warn_of_edits(self) -> None:
+    def find(self, digest: str) -> Optional[FolderCopy]:
+        """An outdated copy stays as long as a pool has it."""
+        return self._by_digest.get(digest)
+
+    def forget_outdated(self) -> None:
+        """In a burst of calls, it looks only so often that this takes a small share of the time."""
         with self._lock:
-            for copy in self._copies.values():
-                copy.warn_of_edits()
+            began = time.monotonic()
+            if began >= self._check_due:
+                self._newest = {key: it for key, it in self._newest.items() if not it.is_outdated()}
+                self._check_due = began + (time.monotonic() - began) / FOLDER_CHECK_SHARE
 
 
 def _mark(path: Path) -> Optional[Tuple[int, int, int]]:

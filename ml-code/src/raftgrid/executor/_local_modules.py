@@ -33,6 +33,8 @@ class Modules(NamedTuple):
     """A tar file with those that travel."""
     identity: Tuple[Any, ...]
     """It changes with any of them."""
+    installed: FrozenSet[str]
+    """The other top-level modules that the call or these import."""
 
 
 class LocalModules:
@@ -81,7 +83,8 @@ class LocalModules:
         edits = Edits(entries.values())
         blob = Blob.of(memoryview(to_tar(entries))) if entries else None
         times = [path.stat().st_mtime_ns for path in sorted(compiled)]
-        return _Packed(Modules(blob, (blob and blob.name, *times)), edits, origins)
+        installed = frozenset(seen - set(origins) - _ON_EVERY_WORKER)
+        return _Packed(Modules(blob, (blob and blob.name, *times), installed), edits, origins)
 
     def _is_in_folder(self, root: Path, code: List[Path]) -> bool:
         parent = root.parent.resolve()

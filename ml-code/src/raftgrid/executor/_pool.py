@@ -168,16 +168,19 @@ class Pool:
 
     def dismiss_runners(self) -> None:
         """Lets the runners end when no call is left."""
+        self._fleet.stop_heartbeat()
         if self._failure is None:
             self._fleet.close()
 
     def cancel_runners(self) -> None:
+        self._fleet.stop_heartbeat()
         self._fleet.cancel_jobs(self._store.work_queue().jobs)
 
-    @property
-    def is_idle(self) -> bool:
-        with self._changed:
-            return not self._backlog and all(it.done() for it in reversed(self._futures.values()))
+    def release_idle_runners(self) -> None:
+        """Any thread can call it. A later call starts new ones."""
+        store = self._store.copy()
+        store.work_queue()
+        store.update(lambda work_queue: setattr(work_queue, "is_closed", True))
 
     @property
     def has_failed(self) -> bool:

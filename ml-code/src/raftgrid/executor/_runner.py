@@ -27,6 +27,7 @@ from ..errors import LeaseLost, NotFound, RaftgridError, Unavailable
 from ..kv import Keys
 from ._blobs import Blobs
 from ._downloads import Downloads
+from ._heartbeat import Caller
 from ._messages import FAILED, STOPPED_CALL, TIMED_OUT, Call, Outcome, Piece, python_version
 from ._output import Output
 from ._process import Crashed, Process
@@ -54,9 +55,16 @@ def main() -> None:
         return client.call(_TASKS, "ExplainTask", request).is_node_wanted
 
     try:
-        Runner(Store(keys), Blobs(client, blob_prefix), task, epoch).run(is_node_wanted)
+        runner = Runner(Store(keys), Caller(keys), Blobs(client, blob_prefix), task, epoch)
+        runner.run(is_node_wanted)
     except Deleted:
         pass
+    except _Abandoned:
+        print("the script of this executor is gone, so its calls end", file=sys.stderr)
+
+
+class _Abandoned(Exception):
+    """If the script was only frozen, it starts other runners for its calls."""
 
 
 class _Interrupted(Exception):
@@ -69,8 +77,9 @@ class _Interrupted(Exception):
 class Runner:
     """One attempt of a runner. The cluster refuses its writes when its lease has ended."""
 
-    def __init__(self, store: Store, blobs: Blobs, task: str, epoch: int) -> None:
+    def __init__(self, store: Store, caller: Caller, blobs: Blobs, task: str, epoch: int) -> None:
         self._store = store
+        self._caller = caller
         self._blobs = blobs
         self._task = task
         self._epoch = epoch
@@ -90,6 +99,7 @@ class Runner:
         self._store.update(self._take_over)
         idle_since = time.monotonic()
         while True:
+            self._check_caller()
             span = self._store.update(self._claim)
             if span is not None:
                 self._run(span)
@@ -99,11 +109,16 @@ class Runner:
             if work_queue.waiting:
                 continue
             idle_s = time.monotonic() - idle_since
-            if work_queue.is_closed or idle_s >= RUNNER_IDLE_S:
+            if work_queue.is_closed or idle_s >= RUNNER_IDLE_S or self._caller.is_gone():
                 return
             if idle_s >= RUNNER_YIELD_S and is_node_wanted():
                 return
             self._store.wait_for_change(self._store.revision)
+
+    def _check_caller(self) -> None:
+        if self._caller.has_left_no_calls():
+            self._end_process()
+            raise _Abandoned()
 
     def _take_over(self, work_queue: WorkQueue) -> None:
         """Keeps one call of an earlier attempt. If that call ends the task again, it alone is to
@@ -205,6 +220,7 @@ class Runner:
                 cause = f"the call was stopped after its limit of {call.timeout_s:g} s"
                 raise _Interrupted(Outcome(TIMED_OUT, b"", f"{cause}; try: more run_timeout_s"))
             self._store_output()
+            self._check_caller()
             if number in self._store.work_queue().stopped:
                 raise _Interrupted(STOPPED_CALL)
 

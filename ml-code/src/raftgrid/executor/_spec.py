@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import Any, Dict, Mapping, NamedTuple, Optional, Tuple
+from typing import Any, Dict, Mapping, NamedTuple, Tuple
 
 from ..client._job_file import from_wire, plain
-from ..errors import Refused
 from ._fingerprint import fingerprint
 from ._folder import Folders
 
@@ -41,8 +40,11 @@ class PoolSpec(NamedTuple):
             if isinstance(task.get(key), str):
                 task[key] = [task[key]]
         spec = self._replace(task=task, environment=_environment_fingerprint(task))
-        folder, requirements = spec.paths()
-        return spec._replace(files=folders.copy_of(folder, requirements).digest if folder else "")
+        return spec.with_newest_files(folders)
+
+    def with_newest_files(self, folders: Folders) -> PoolSpec:
+        folder, requirements = self.paths()
+        return self._replace(files=folders.copy_of(folder, requirements).digest if folder else "")
 
     def paths(self) -> Tuple[str, str]:
         """Returns the folder that travels, and the file of requirements. Either may be empty."""
@@ -51,16 +53,6 @@ class PoolSpec(NamedTuple):
             path = from_wire(requirements)
             return self.folder or str(path.parent), str(path)
         return self.folder, ""
-
-    def bundle(self, folders: Folders) -> Optional[bytes]:
-        """Returns the tar file that the runners get. Raises Refused if its files are gone."""
-        folder, requirements = self.paths()
-        if not folder:
-            return None
-        copy = folders.copy_of(folder, requirements)
-        if copy.digest != self.files:
-            raise Refused(f"the files of {folder} have changed; try: submit the call again")
-        return copy.tar
 
 
 def _environment_fingerprint(task: Mapping[str, Any]) -> str:

@@ -6,6 +6,7 @@
 | `calls/N` | a batch of calls, from number N on |
 | `outcomes/N` | the outcomes of consecutive calls, from number N on |
 | `output/TASK` | what the calls of a runner have printed, until the caller has shown it |
+| `heartbeat` | see `_heartbeat` |
 
 A batch is stored before the work queue has it. An outcome is stored before the work queue says that
 its call is over, and only by the attempt that has the claim.
