@@ -129,7 +129,7 @@ class FakeWorkerd:
         self._enter("GetState", context)
         state = self.held.get((request.id.next_round, request.id.shard), b"")
         data = state[request.offset : request.offset + CHUNK_BYTES_MAX]
-        return ml_pb2.StateChunk(total_bytes=len(state), data=data)
+        return ml_pb2.StateChunk(total_bytes=len(state), data=data, blake3=blake3(state).digest())
 
     def _collect(self, chunks):
         """Checks all chunks. Returns the first one and the file."""
@@ -150,7 +150,7 @@ class FakeWorkerd:
     def InitModel(self, request_iterator, context):
         self._enter("InitModel", context)
         first, data = self._collect(request_iterator)
-        assert first.optimizer.algorithm and first.platform_fingerprint
+        assert first.optimizer.algorithm
         with self.lock:
             if self.models:
                 same = self.models[0] == data

@@ -26,7 +26,7 @@ from transformers.trainer_callback import ExportableState
 from transformers.trainer_utils import has_length
 
 from .optimizer import Optimizer
-from .pytorch._cursor import Cursor, start_persistent_workers
+from .pytorch._cursor import Cursor
 from .pytorch._messages import Kind
 from .pytorch._shard import EVERY_DEFAULT, Shard
 from .pytorch._weights import Averaging
@@ -80,7 +80,6 @@ class TrainerRun(Shard, TrainerCallback):
         self._skipped_batches = 0
         self._epoch = -1
         """Counts the passes over a stream, which a resumed `Trainer` forgets."""
-        self._has_evaluated = False
         self._is_model_synced = False
         """Whether no evaluation and no update has run since the last sync."""
         if self._is_in_job:
@@ -200,7 +199,6 @@ class TrainerRun(Shard, TrainerCallback):
             "callbacks": json.dumps([each.state() for each in self._stateful_callbacks()]),
             "output_dir": os.path.relpath(self._host.args.output_dir, self._folder),
             "epoch": self._epoch,
-            "has evaluated": self._has_evaluated,
             "position": self._cursor.fetched if self._cursor else 0,
             "marks": self._cursor.marks() if self._cursor else {},
         }
@@ -217,7 +215,7 @@ class TrainerRun(Shard, TrainerCallback):
                 "call trainer.train(resume_from_checkpoint=run.checkpoint), and only once"
             )
         self._loader = objects["train_dataloader"]
-        self._check_loader(self._loader)
+        self._check_seed(args.seed, "pass it to TrainingArguments as `seed`")
         self._trainer.island.fix_order_of_sums(self._host.model_wrapped)
         self._declared.add("lr_scheduler", objects["lr_scheduler"])
         self._declared.add("scaler", self._host.accelerator.scaler)
@@ -226,25 +224,15 @@ class TrainerRun(Shard, TrainerCallback):
         if self._target is None:
             return
         self._temporary.cleanup()
-        self._has_evaluated = self._target["has evaluated"]
         saved_states = json.loads(self._target["callbacks"])
         for callback, saved in zip(self._stateful_callbacks(), saved_states):
             vars(callback).update(saved.get("attributes", {}))
-        if state.epoch and state.epoch >= 1:
-            start_persistent_workers(self._loader)
-        if self._has_evaluated and args.dataloader_persistent_workers:
-            self._start_workers_of_evaluations()
         if state.global_step >= state.max_steps:
             self._arrive()
 
-    def _start_workers_of_evaluations(self) -> None:
-        """The `Trainer` keeps such loaders, by the name of their data set."""
-        data = self._host.eval_dataset
-        for name in data if isinstance(data, dict) else [None]:
-            start_persistent_workers(self._host.get_eval_dataloader(name))
-
     def on_epoch_begin(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         self._epoch = self._target["epoch"] if self._target else self._epoch + 1
+        self._seed_streams(self._epoch)
         self._cursor = None
         self._is_model_synced = False
 
@@ -307,7 +295,6 @@ class TrainerRun(Shard, TrainerCallback):
             self._follow_main_shard(state, control)
 
     def on_evaluate(self, args: Any, state: Any, control: Any, **_: Any) -> None:
-        self._has_evaluated = self._host.eval_dataset is not None
         self._follow_main_shard(state, control)
 
     def on_log(self, args: Any, state: Any, control: Any, logs: Dict[str, Any], **_: Any) -> None:

@@ -13,6 +13,7 @@ from ._client import artifacts
 from ._client.control_plane import client_from_environment
 from ._common.limits import SHOULD_STOP_CACHE_S
 from ._generated.wire_limits import ROUNDS_MAX
+from ._script import checks
 from ._tensors.tensor_file import Params
 from ._trainer.assignment import Assignment
 from ._trainer.assignments import assignments
@@ -246,6 +247,9 @@ class Job:
             why = "job.rounds() ends after the job's rounds, and this job has none: add --rounds N"
             self._backend.report_refusal(why)
             raise ScriptRefused(why)
+        if not self.is_local:
+            with self._trainer.refusals():
+                checks.check_loops()
         try:
             for assignment in assignments(self._trainer):
                 if self._last_round is not None and assignment.info.round > self._last_round:
@@ -309,7 +313,8 @@ class Job:
 
         Args:
             values: numbers, text, lists, dicts and arrays. Arrays become nested lists, and numbers
-                that aren't finite null. Above 128 KiB of JSON, the largest values are left out.
+                that aren't finite null. Above 128 KiB of JSON, the largest values are left out,
+                and the file `raftgrid-result.json` has all.
 
         Raises:
             TypeError: a value has another type.
@@ -380,12 +385,6 @@ def _print_limits_of_trainer() -> None:
         print(
             "the job is portable, so it uses one thread and slower kernels: "
             "PyTorch may take 3 times as long",
-            flush=True,
-        )
-    if os.environ.get("CUDA_VISIBLE_DEVICES") == "":
-        print(
-            "this trainer has asked for no GPU, so it sees none: "
-            "use --gpus 1, or gpus = 1 in [task]",
             flush=True,
         )
 

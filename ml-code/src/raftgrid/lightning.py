@@ -33,7 +33,7 @@ from ._tensors import torch_module
 from .optimizer import Optimizer
 from .pytorch import _data, _parts, _settings
 from .pytorch._adoption import Adoption
-from .pytorch._cursor import Cursor, start_persistent_workers
+from .pytorch._cursor import Cursor
 from .pytorch._files import Output
 from .pytorch._messages import Kind
 from .pytorch._parts import Parts
@@ -110,10 +110,9 @@ class Rounds(Shard, Callback):
         self._omitted_steps: List[Callable[[], None]] = []
         self._settings: List[_settings.Settings] = []
         self._is_saving = False
-        self._has_validated = False
         self._uses_distributed_sampler = True
-        self._strategy: Any = None
-        """None before `fit`."""
+        self._host: Any = None
+        """The `Trainer`. None before `fit`."""
         self._early_loaders: List[_Loader] = []
         """Those from before `fit`, when the strategy isn't known."""
         if self._is_in_job and all(each.is_meta for each in model.parameters()):
@@ -135,8 +134,7 @@ class Rounds(Shard, Callback):
         if isinstance(loader, (dict, tuple)):
             self._refuse("run.loader takes one loader: join their data sets with StackDataset")
         _data.arrange_for(loader)
-        self._check_loader(loader)
-        if self._strategy is not None:
+        if self._host is not None:
             return _Loader(self._prepare(loader), self._begin_pass)
         self._early_loaders.append(_Loader(loader, self._begin_pass))
         return self._early_loaders[-1]
@@ -161,16 +159,15 @@ class Rounds(Shard, Callback):
             self._refuse("several ranks can't share this sampler: use a DistributedSampler")
         seed = int(os.environ.get("PL_GLOBAL_SEED", "0"))
         # With tensor parallelism, several ranks need the same rows.
-        replicas = self._strategy.distributed_sampler_kwargs
+        replicas = self._host.strategy.distributed_sampler_kwargs
         sampler = DistributedSampler(loader.dataset, seed=seed, **replicas)
         options = {name: getattr(loader, name) for name in _LOADER_OPTIONS}
         return DataLoader(loader.dataset, sampler=sampler, **options)
 
     def _begin_pass(self, loader: Any) -> Cursor:
+        self._seed_streams(self._target["epoch"] if self._target else self._host.current_epoch)
         self._cursor = Cursor(loader, self._declared.generators)
         if self._target is not None:
-            if self._target["epoch"] > 0:
-                start_persistent_workers(loader)
             with self._refusals():
                 self._cursor.seek(self._target["position"], self._target["marks"])
         return self._cursor
@@ -216,7 +213,6 @@ class Rounds(Shard, Callback):
                 if isinstance(each, (EarlyStopping, ModelCheckpoint))
             },
             "unused optimizers": unused,
-            "has validated": self._has_validated,
         }
 
     def setup(self, trainer: Any, pl_module: Any, stage: str) -> None:
@@ -232,7 +228,8 @@ class Rounds(Shard, Callback):
             self._refuse(f"the Trainer has {trainer.world_size} devices: use as many --processes")
         if set(pl_module.parameters()).isdisjoint(self._declared.modules["model"].parameters()):
             self._refuse("fit has another module than Rounds: pass the same one to both")
-        self._strategy = trainer.strategy
+        self._check_seed(int(os.environ.get("PL_GLOBAL_SEED", "0")), "pass it to seed_everything")
+        self._host = trainer
         while self._early_loaders:
             loader = self._early_loaders.pop()
             loader.wrapped = self._prepare(loader.wrapped)
@@ -306,9 +303,6 @@ class Rounds(Shard, Callback):
         self._is_resumed_epoch = True
         trainer.callback_metrics.update(place["metrics"])
         _clear_optimizers(trainer, place["unused optimizers"])
-        self._has_validated = place["has validated"]
-        if self._has_validated:
-            _start_workers(trainer.val_dataloaders)
         schedulers = [config.scheduler for config in trainer.lr_scheduler_configs]
         for optimizer, old, new in zip(trainer.optimizers, place["settings"], self._settings):
             _settings.apply_changes(optimizer, old, new, schedulers)
@@ -353,7 +347,6 @@ class Rounds(Shard, Callback):
             self._end_round(trainer, Kind.STEPS)
 
     def on_validation_start(self, trainer: Any, pl_module: Any) -> None:
-        self._has_validated = True
         if self._has_own_model:
             self._end_round(trainer, Kind.EVALUATION)
 
@@ -397,15 +390,6 @@ class Rounds(Shard, Callback):
         self.record(**trainer.callback_metrics)
         self._average(kind)
         trainer.should_stop = trainer.should_stop or self._has_ended
-
-
-def _start_workers(loaders: Any) -> None:
-    """loaders: one, or lists and dicts of them."""
-    if isinstance(loaders, (dict, list, tuple)):
-        for each in loaders.values() if isinstance(loaders, dict) else loaders:
-            _start_workers(each)
-    else:
-        start_persistent_workers(loaders)
 
 
 def _clear_optimizers(trainer: Any, numbers: List[int]) -> None:

@@ -97,7 +97,7 @@ class Step:
         keeps that one.
         """
         if not self._has_state:
-            file = self._island.own_state(self._assignment.before.state)
+            file = self._island.own_state(self._assignment.before.checked_state())
             self._state = nested_values.unpack(bytes(file))[0] if file else None
             self._has_state = True
         return self._state
@@ -143,7 +143,8 @@ class Step:
                 * A dict of arrays: they are overwritten. An empty dict is filled.
                 * A `torch.nn.Module`: its parameters and buffers are overwritten, and the gradients
                   cleared. Frozen tensors are only compared.
-                * A tree of arrays, as in JAX: it stays the same, and a new tree is returned.
+                * Any other tree: its arrays and tensors are overwritten, and a new tree is
+                  returned. Arrays of JAX can't change, so write `params = step.load(params)`.
                 * None: a new dict is returned.
 
         Raises:

@@ -62,15 +62,21 @@ def _run_and_exit(script, variables):
         torch.set_num_threads(1)
         atexit._clear()
         vars(sys).pop("last_value", None)
-        script()
+        status = _status_of(script)
         atexit._run_exitfuncs()
-        os._exit(0)
-    except SystemExit as stop:
-        os._exit(stop.code)
+        os._exit(status)
     except BaseException:
         traceback.print_exc()
     finally:
         os._exit(1)
+
+
+def _status_of(script):
+    try:
+        script()
+    except SystemExit as stop:
+        return stop.code or 0
+    return 0
 
 
 class Jobs:

@@ -8,7 +8,7 @@ import copy
 import time
 
 import torch
-from forked_jobs import assert_same_files, logged
+from forked_jobs import assert_same_files
 from test_same_meaning import SCRIPTS, each_script
 from torch.utils.data import default_collate
 from toy_training import Classifier, Points, batches_of
@@ -98,13 +98,12 @@ def test_a_delay_must_end_within_the_next_step(delay):
         raftgrid.Run(torch.nn.Linear(1, 1), every=EVERY, delay=delay)
 
 
-def test_a_break_within_the_delay_keeps_the_last_sync_and_gets_a_warning(jobs):
+def test_a_break_within_the_delay_keeps_the_last_sync_and_makes_another(jobs):
     def script(_):
         run = raftgrid.Run(torch.nn.Linear(1, 1), every=EVERY, delay=DELAY)
         for step in run.batches(range(99)):
             if step == EVERY:
                 break
 
-    job = jobs.port(logged(script), 2)
-    assert len(job.ledger.contributions(0)) == 2
-    assert "within the delay" in (job.folders[0] / "log").read_text()
+    ledger = jobs.port(script, 2).ledger
+    assert [len(ledger.contributions(round)) for round in range(3)] == [2, 2, 0]

@@ -7,6 +7,7 @@ import pytest
 
 torch = pytest.importorskip("torch")
 
+from raftgrid import ScriptRefused  # noqa: E402
 from raftgrid.pytorch import _adoption, _messages  # noqa: E402
 from raftgrid.pytorch._counters import Counters  # noqa: E402
 from raftgrid.pytorch._declared import Declared  # noqa: E402
@@ -67,8 +68,11 @@ def test_a_shard_returns_with_the_values_that_are_back_at_their_start():
     assert items == {"phase": 0, "offset": PERIOD, "best": 0.9}
 
 
-@pytest.mark.parametrize("offset, warnings", [(0, 0), (1_000, 1)])
-def test_a_counter_that_begins_elsewhere_in_each_shard_gets_a_warning(offset, warnings):
-    loops = [Loop(offset=shard * offset, own=shard).step(2) for shard in range(2)]
-    messages = [Message(Kind.STEPS, counter_starts=each.counters.starts()) for each in loops]
-    assert len(list(_messages.warnings(messages))) == warnings
+def test_a_counter_that_begins_elsewhere_in_each_shard_is_refused():
+    def check(offset):
+        loops = [Loop(offset=shard * offset, own=shard).step(2) for shard in range(2)]
+        _messages.check([Message(Kind.STEPS, counter_starts=it.counters.starts()) for it in loops])
+
+    check(0)
+    with pytest.raises(ScriptRefused, match="begins at another value in each shard"):
+        check(1_000)

@@ -96,9 +96,9 @@ def test_a_script_that_would_skip_its_finished_epochs_twice_is_refused(jobs, loa
         jobs.port(resumes_from_its_snapshot, 1, [8], loads=loads)
 
 
-def test_an_outer_loop_of_the_script_gets_one_warning(jobs):
-    log = (jobs.port(logged(resumes_from_its_snapshot), 1, [8]).folders[0] / "log").read_text()
-    assert log.count("the job ends too early: loop over run.epochs") == 1
+def test_an_outer_loop_without_a_resume_of_its_own_makes_all_its_updates(jobs):
+    job = jobs.port(resumes_from_its_snapshot, 1, [8])
+    assert len(job.ledger.contributions(14)) == 1 and not job.ledger.contributions(15)
 
 
 def test_only_one_process_of_a_trainer_is_the_main_one(jobs):
@@ -265,9 +265,8 @@ def test_a_shard_that_stops_because_another_has_ended_says_so(jobs):
             if run.shard == 1 and step == 2:
                 break
 
-    main, other = jobs.port(logged(script), 2).folders.values()
-    assert "shard 0 stops with the model of round 1" in (main / "log").read_text()
-    assert "lacks the last 1 updates of shard 1" in (other / "log").read_text()
+    main = jobs.port(logged(script), 2).folders[0]
+    assert "shard 0 stops with the model of round 2" in (main / "log").read_text()
 
 
 def test_a_function_can_take_the_batches_in_the_place_of_their_loader():

@@ -271,6 +271,34 @@ def keeps_an_object(_):
     list(run.batches(range(4)))
 
 
+def shuffles_with_its_own_generator(_, workers=0):
+    run, _, update = begin()
+    for _ in run.batches(DataLoader(run.shard_of(Numbers()), num_workers=workers)):
+        update()
+
+
+def trains_another_model(_):
+    model = nn.Linear(3, 1)
+    run = raftgrid.Run(copy.deepcopy(model), every=2)
+    optimizer = torch.optim.SGD(model.parameters(), 0.1)
+    for _ in run.batches(range(8)):
+        model(torch.ones(3)).backward()
+        optimizer.step()
+
+
+def loads_the_restored_model(_):
+    run, model, update = begin()
+    done = 0
+    if Path("last.pt").exists():
+        done, weights = torch.load("last.pt")
+        model.load_state_dict(weights)
+    while done < 5:
+        for _ in run.batches(range(4)):
+            update()
+        done += 1
+        torch.save((done, model.state_dict()), "last.pt")
+
+
 def ends_early_after_a_restart(_):
     run, _, update = begin()
     for _ in () if run.state else run.batches(range(9)):
@@ -290,6 +318,8 @@ def ends_early_after_a_restart(_):
         (diverges, 1, "diverged in round 0"),
         (unfreezes_a_layer, 1, "trained_later"),
         (keeps_an_object, 1, "has a pathlib"),
+        (shuffles_with_its_own_generator, 2, "the stream begins with another row"),
+        (partial(shuffles_with_its_own_generator, workers=1), 2, "begins with another row"),
         (ends_early_after_a_restart, 1, "ended before it had reached the job's round"),
         (lambda _: begin(evry=5), 1, "`evry` is no option"),
     ],
@@ -299,22 +329,14 @@ def test_mistakes_are_refused_with_their_cause(jobs, script, shards, words):
         jobs.port(script, shards, [2])
 
 
-def shuffles_its_stream(_, workers=0):
-    run, _, update = begin()
-    for _ in run.batches(DataLoader(run.shard_of(Numbers()), num_workers=workers)):
-        update()
+def test_an_own_resume_is_refused_also_if_its_file_has_the_restored_model(jobs):
+    with pytest.raises(RaftgridError, match="remove the script's own resume"):
+        jobs.port(loads_the_restored_model, 1, [4, 6])
 
 
-def breaks_without_a_sync(_):
-    run, _, update = begin()
-    for _ in run.epochs(1):
-        for _ in itertools.islice(run.batches(range(9)), 3):
-            update()
-
-
-def trains_another_model(_):
-    run = raftgrid.Run(nn.Linear(3, 1), every=2)
-    list(run.batches(range(4)))
+def test_a_loop_that_trains_another_model_is_refused(jobs):
+    with pytest.raises(RaftgridError, match="an optimizer trains other tensors"):
+        jobs.port(trains_another_model, 2)
 
 
 def replaces_its_optimizer(_):
@@ -325,24 +347,9 @@ def replaces_its_optimizer(_):
         optimizer.step()
 
 
-def writes_a_file_in_each_shard(_):
-    run, _, _ = begin()
-    Path(f"predictions-{run.shard}").touch()
-
-
-@pytest.mark.parametrize(
-    "script, words",
-    [
-        (shuffles_its_stream, "the stream begins with another row"),
-        (partial(shuffles_its_stream, workers=1), "the stream begins with another row"),
-        (breaks_without_a_sync, "had only this shard's model"),
-        (trains_another_model, "changed no weight"),
-        (replaces_its_optimizer, "pass a new optimizer to run.declare"),
-        (writes_a_file_in_each_shard, "has only the files of the main shard"),
-    ],
-)
-def test_a_probable_mistake_gets_one_warning(jobs, script, words):
-    assert (jobs.port(logged(script), 2).folders[1] / "log").read_text().count(words) == 1
+def test_an_undeclared_optimizer_gets_one_warning(jobs):
+    log = (jobs.port(logged(replaces_its_optimizer), 2).folders[1] / "log").read_text()
+    assert log.count("pass a new optimizer to run.declare") == 1
 
 
 def test_a_stream_in_one_order_gets_no_warning(jobs):
@@ -465,7 +472,7 @@ def test_a_loader_inside_a_progress_bar_keeps_its_generator_and_its_workers(jobs
     def script(ported):
         run, model, update = begin()
         generator = torch.Generator().manual_seed(0)
-        workers = {"num_workers": 1, "persistent_workers": True}
+        workers = {"num_workers": 1, "persistent_workers": ported}
         loader = DataLoader(range(4), shuffle=True, generator=generator, **workers)
         for _ in range(3):
             for row in run.batches(tqdm(loader, disable=True)):

@@ -5,6 +5,7 @@ import pytest
 pytest.importorskip("torch")
 
 import itertools
+import json
 import os
 import subprocess
 import sys
@@ -13,7 +14,7 @@ import lightning_script
 import plain_script
 import torch
 import trainer_script
-from forked_jobs import assert_same_files, logged
+from forked_jobs import assert_same_files
 from torch.utils.data import default_collate
 from toy_training import Classifier, Points, batches_of
 
@@ -152,10 +153,10 @@ PERSISTENT_IN_TRAINER = {f"dataloader_{name}": value for name, value in PERSISTE
     ],
     ids=list(SCRIPTS),
 )
-def test_persistent_workers_keep_their_order_and_get_a_warning(jobs, name, options):
-    folder = jobs.port(logged(SCRIPTS[name]), 1, [6], **options).folders[0]
-    assert_same_files(jobs.original(SCRIPTS[name], **options), folder)
-    assert "write persistent_workers=False" in (folder / "log").read_text()
+def test_persistent_workers_end_with_each_pass(jobs, name, options):
+    folder = jobs.port(SCRIPTS[name], 1, [6], **options).folders[0]
+    without = json.loads(json.dumps(options).replace("true", "false"))
+    assert_same_files(jobs.original(SCRIPTS[name], **without), folder)
 
 
 @pytest.mark.parametrize("name", ["trainer", "lightning"])

@@ -11,7 +11,7 @@ import pytest
 from dev_cluster import wait_until
 from machines import Machines, require_mounts
 
-pytest.importorskip("torch")
+torch = pytest.importorskip("torch")
 pytestmark = pytest.mark.processes
 
 SCRIPT = Path(__file__).with_name("unchanged_scripts.py")
@@ -20,18 +20,41 @@ SCRIPT = Path(__file__).with_name("unchanged_scripts.py")
 @pytest.fixture
 def machines(tmp_path):
     require_mounts()
-    made = Machines(tmp_path)
+    made = Machines(tmp_path, "abc")
     yield made
     made.stop()
 
 
-def under_torchrun(framework, dtype, folder):
-    """Returns the final weights of two ranks on one disk, without raftgrid and without a fault."""
+def under_torchrun(framework, dtype, checkpoint, folder):
+    """Returns the output of three ranks on one disk, without raftgrid. They stop where the job was
+    killed, because DDP sums its first gradient after each start in another order."""
     folder.mkdir()
-    ranks = ["--standalone", "--nproc-per-node=2"]
-    words = [sys.executable, "-m", "torch.distributed.run", *ranks, SCRIPT, framework, "no-gate"]
-    subprocess.run(words, cwd=folder, env=os.environ | {"DTYPE": dtype}, check=True)
-    return (folder / "out/final.txt").read_text()
+    (folder / "gate").write_text("stop")
+    ranks = ["--standalone", "--nproc-per-node=3"]
+    words = [sys.executable, "-m", "torch.distributed.run", *ranks, SCRIPT, framework]
+    variables = os.environ | {"DTYPE": dtype}
+    subprocess.run([*words, "gate"], cwd=folder, env=variables, check=False)
+    subprocess.run([*words, "no-gate", f"out/{checkpoint}"], cwd=folder, env=variables, check=True)
+    return folder / "out"
+
+
+def names_in(folder):
+    return sorted(str(path.relative_to(folder)) for path in folder.rglob("*"))
+
+
+def training_states(folder):
+    """Returns the weights and the optimizer states of all checkpoints."""
+    found = {}
+    for path in folder.rglob("*"):
+        name = str(path.relative_to(folder))
+        if path.suffix == ".ckpt":
+            saved = torch.load(path, weights_only=False)
+            found[name] = [saved["state_dict"], saved["optimizer_states"][0]["state"]]
+        elif path.stem == "optimizer":
+            found[name] = torch.load(path)["state"]
+        elif path.suffix in (".safetensors", ".distcp", ".txt"):
+            found[name] = torch.frombuffer(bytearray(path.read_bytes()), dtype=torch.uint8)
+    return found
 
 
 @pytest.mark.parametrize(
@@ -50,7 +73,7 @@ def test_the_bits_are_those_of_torchrun(machines, tmp_path, framework, checkpoin
     script = shutil.copy(SCRIPT, tmp_path / "code")
     gate = tmp_path / "gate"
     gate.touch()
-    flags = ["--name", "job", "--nnodes", 2, "--set", f"task.env.DTYPE={dtype}"]
+    flags = ["--name", "job", "--nnodes", 3, "--set", f"task.env.DTYPE={dtype}"]
     resume = ["--checkpoints", "out", "--resume-args", "{checkpoint}"]
     grid.run("torchrun", "--detach", *flags, *resume, script, framework, gate)
 
@@ -66,5 +89,8 @@ def test_the_bits_are_those_of_torchrun(machines, tmp_path, framework, checkpoin
     log = grid.run("task", "logs", "job/member-1").stdout
     assert re.findall(r"step (\d+)\n", log.rpartition("starts again")[2])[0] == "10"
     grid.run("artifact", "get", "job/checkpoints", tmp_path / "out")
-    expected = under_torchrun(framework, dtype, tmp_path / "plain")
-    assert (tmp_path / "out/final.txt").read_text() == expected
+    expected = under_torchrun(framework, dtype, checkpoint, tmp_path / "plain")
+    assert names_in(tmp_path / "out") == names_in(expected)
+    states = training_states(expected)
+    assert len(states) > 1
+    torch.testing.assert_close(training_states(tmp_path / "out"), states, rtol=0, atol=0)

@@ -3,10 +3,11 @@
 usage: unchanged_scripts.py trainer|fsdp|accelerate|lightning GATE [CHECKPOINT]
 
 Each saves into `out` after every 5 of its 20 steps, and writes its final weights to
-`out/final.txt`. It waits before step 12 while the file GATE exists. The variable DTYPE names the
-type of the weights.
+`out/final.txt`. It waits before step 12 while the file GATE exists, or ends there if the file says
+"stop". The variable DTYPE names the type of the weights.
 """
 
+import contextlib
 import hashlib
 import os
 import sys
@@ -24,6 +25,9 @@ CHECKPOINT = sys.argv[3] if len(sys.argv) > 3 else None
 def before_step(step):
     print("step", step, flush=True)
     while step == 12 and os.path.exists(sys.argv[2]):
+        with contextlib.suppress(FileNotFoundError):
+            if Path(sys.argv[2]).read_text() == "stop":
+                os._exit(0)
         time.sleep(0.05)
 
 

@@ -49,7 +49,7 @@ def test_leaves_are_named_by_their_path():
             pytree.values(wrong)
 
 
-def test_fill_returns_a_new_tree(monkeypatch):
+def test_fill_overwrites_a_tree_and_returns_a_new_one(monkeypatch):
     # Another test may have imported JAX, which sorts the keys of the trees that it builds.
     monkeypatch.delitem(sys.modules, "jax", raising=False)
     before = tree()
@@ -63,7 +63,8 @@ def test_fill_returns_a_new_tree(monkeypatch):
     assert (
         after["scale"][1] is None
         and after["b"][9].tolist() == [2.0]
-        and before["b"][9].tolist() == [1.0]
+        and before["b"][9].tolist() == [2.0]
+        and before["b"][9] is not after["b"][9]
     )
     assert after["layers"][0].bias.dtype == np.float32
     found = pytree.values(after)

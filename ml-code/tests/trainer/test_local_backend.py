@@ -305,12 +305,17 @@ def train_with(loads, rounds=3):
         step.push(params)
 
 
-def test_a_script_that_trains_an_old_model_is_warned_once(caplog):
-    train_with(loads=lambda step: False)
-    assert [record.getMessage() for record in caplog.records] == [
-        "Step(round=1, shard=0/2): the script trains an old model, "
-        "because it didn't load that of this step: call step.load(params) at the start of each step"
-    ]
+def test_a_script_that_trains_an_old_model_is_refused():
+    with pytest.raises(raftgrid.ScriptRefused, match="pushes in round 1, but hasn't loaded"):
+        train_with(loads=lambda step: False)
+
+
+def test_a_script_without_parameters_need_not_load_a_model():
+    job = raftgrid.init(rounds=2, num_shards=1)
+    job.init_model({"count": np.zeros(1)}, optimizer=raftgrid.SGD(lr=1))
+    for step in job.rounds():
+        step.push({"count": -np.ones(1)})
+    assert job.load_final()["count"] == 2
 
 
 @pytest.mark.parametrize("method, warnings", [("push", 1), ("push_delta", 0)])

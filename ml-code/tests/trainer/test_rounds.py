@@ -113,6 +113,7 @@ def test_a_job_gives_the_golden_models_with_schedule_and_combination(case):
     # The golden rounds start later.
     job._backend._models[:0] = [b""] * int(rounds[0]["round"])
     for step in job.rounds():
+        step.load()
         golden = next(line for line in rounds if int(line["round"]) == step.round)
         contribution = golden["contributions"][step.shard]
         grads = gradient_encoding.decode(model, bytes.fromhex(contribution["file"]))

@@ -547,16 +547,11 @@ def test_a_step_without_a_push_is_an_error(workerd):
         next(steps)
 
 
-@pytest.mark.parametrize(
-    "name, value, words",
-    [("RAFTGRID_PLATFORM", "portable", "3 times"), ("CUDA_VISIBLE_DEVICES", "", "--gpus 1")],
-)
-def test_the_log_says_what_makes_a_trainer_slow(workerd, monkeypatch, capsys, name, value, words):
-    monkeypatch.setenv(name, "other")
-    raftgrid.init()
-    monkeypatch.setenv(name, value)
-    raftgrid.init()
-    assert capsys.readouterr().out.count(words) == 1
+def test_the_log_says_what_makes_a_trainer_slow(workerd, monkeypatch, capsys):
+    for platform in "other", "portable":
+        monkeypatch.setenv("RAFTGRID_PLATFORM", platform)
+        raftgrid.init()
+    assert capsys.readouterr().out.count("3 times") == 1
 
 
 def test_the_code_after_the_loop_does_not_run_in_a_failed_job(workerd):

@@ -139,7 +139,7 @@ CLAIM_OVERHEAD = 0.1
 RUNNER_YIELD_S = 2.0
 """A runner without calls ends after this time if another job waits for its node."""
 RUNNER_IDLE_S = 300.0
-"""A runner without calls ends after this time in any case. Its caller may have been killed."""
+"""A runner without calls ends after this time in any case."""
 WAITING_NOTICE_S = 5.0
 """The user learns why calls wait if no runner has had a node for this time."""
 OUTPUT_CHARACTERS_MAX = 256 << 10
@@ -160,3 +160,11 @@ GRACE_SHARE = 0.1
 time so far, or at most `GRACE_S_MIN`."""
 COUNTERS_BYTES_MAX = 700
 """The part of a sync's message for the numbers that a slow trainer needs to skip ahead."""
+SOURCE_STEPS_MAX = 200_000
+"""Statements and calls that the check of a script follows in one file."""
+FOLDER_CHECK_SHARE = 0.2
+"""Share of its time that `submit` may spend on looking for changed files."""
+HEARTBEAT_S = 3.0
+"""Time between two signs of life from the script of an executor."""
+CALLER_SILENT_S = 20.0
+"""Runners take their script for dead after so long without one."""

@@ -42,6 +42,8 @@ DTYPES = {
     "uint8": "U8",
     "bool": "BOOL",
 }
+_TORCH_BFLOAT16 = "torch bfloat16"
+"""NumPy lacks this dtype, so the file has its bits as int16."""
 _TYPE_KEY = "$"
 """A JSON object with this key represents a value that JSON doesn't have."""
 
@@ -195,6 +197,10 @@ def _from_array(array: np.ndarray, kind: str) -> Any:
         import torch
 
         return torch.from_numpy(np.array(array))
+    if kind == _TORCH_BFLOAT16:
+        import torch
+
+        return torch.from_numpy(np.array(array)).view(torch.bfloat16)
     if kind == "jax":
         import jax.numpy
 
@@ -212,18 +218,20 @@ def _array_kind(value: Any) -> str:
     torch = sys.modules.get("torch")
     jax = sys.modules.get("jax")
     if torch is not None and isinstance(value, getattr(torch, "Tensor", ())):
-        return "torch"
+        return _TORCH_BFLOAT16 if str(getattr(value, "dtype", "")) == "torch.bfloat16" else "torch"
     if jax is not None and isinstance(value, getattr(jax, "Array", ())):
         return "jax"
     return ""
 
 
 def _as_array(value: Any, kind: str, batch: Batch) -> np.ndarray:
-    if kind != "torch":
+    if kind == _TORCH_BFLOAT16:
+        value = value.detach().view(sys.modules["torch"].int16)
+    elif kind != "torch":
         return np.asarray(value)
     try:
         found: np.ndarray = batch.to_host(value).numpy()
-    except TypeError as error:  # bfloat16 and the like
+    except TypeError as error:  # float8 and the like
         raise TensorFileError(
             f"a tensor of dtype {value.dtype} can't be stored: {error}"
         ) from error

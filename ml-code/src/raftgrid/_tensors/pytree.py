@@ -52,12 +52,13 @@ def values(params: Any) -> Params:
             raise TensorFileError(
                 f"parameter `{name}` is a {kind}, it must be an array, for example numpy.zeros(1)"
             )
-        found[name] = np.asarray(leaf)
-    return found
+        found[name] = torch_module.arrays({name: leaf})[name] if _is_tensor(leaf) else leaf
+    return {name: np.asarray(leaf) for name, leaf in found.items()}
 
 
 def fill(target: Any, model: Mapping[str, np.ndarray]) -> Any:
-    """Copies the model into a dict or module and returns it, or returns a new tree like `target`.
+    """Copies the model into a flat dict or a module, and returns it. Of any other tree, it
+    overwrites the leaves that can change, and returns a new tree with the whole model.
 
     Raises TensorFileError if names, shapes or dtypes differ. Then `target` is unchanged.
     """
@@ -76,7 +77,19 @@ def fill(target: Any, model: Mapping[str, np.ndarray]) -> Any:
         target.update(values(target))
         return tensor_file.fill(target, model)
     leaves, unflatten = _flatten(target)
-    return unflatten([_leaf_like(leaf, model[".".join(path)]) for path, leaf in leaves])
+    return unflatten([_fill_leaf(leaf, model[".".join(path)]) for path, leaf in leaves])
+
+
+def fixed_leaves(tree: Any) -> List[Any]:
+    """Returns the leaves that `fill` can't overwrite, such as those of JAX."""
+    if _is_dict_of_arrays(tree) or is_module(tree):
+        return []
+    return [leaf for _, leaf in _flatten(tree)[0] if not _is_writable(leaf)]
+
+
+def first_leaf(params: Any) -> Any:
+    """Returns a module itself, and None for an empty tree."""
+    return params if is_module(params) else next((leaf for _, leaf in _flatten(params)[0]), None)
 
 
 def is_single(value: Any) -> bool:
@@ -111,7 +124,22 @@ def _is_array(value: Any) -> bool:
     )
 
 
-def _leaf_like(leaf: Any, array: np.ndarray) -> Any:
+def _is_tensor(value: Any) -> bool:
+    return isinstance(value, getattr(sys.modules.get("torch"), "Tensor", ()))
+
+
+def _is_writable(leaf: Any) -> bool:
+    return _is_tensor(leaf) or (isinstance(leaf, np.ndarray) and leaf.flags.writeable)
+
+
+def _fill_leaf(leaf: Any, array: np.ndarray) -> Any:
+    """Returns the leaf of the new tree. An optimizer or a graph may know a tensor, so it stays."""
+    if _is_tensor(leaf):
+        leaf.detach().copy_(sys.modules["torch"].from_numpy(np.array(array)))
+        leaf.grad = None
+        return leaf
+    if _is_writable(leaf):
+        np.copyto(leaf, array)
     jax = sys.modules.get("jax")
     if jax is not None and isinstance(leaf, getattr(jax, "Array", ())):
         return jax.numpy.asarray(array)

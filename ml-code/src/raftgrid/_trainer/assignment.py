@@ -120,11 +120,10 @@ class Assignment:
         script: Snapshot,
         compute_s: float,
     ) -> PushResult:
-        before = self.before.state
         if weight == 0.0:
             # It doesn't count, but the file must fit the model.
             raw = RawGradient.unchanged(self.model())
-            state = script or before
+            state = script or self.before.checked_state()
             self.keeps_state = not script
         elif not tensor_file.are_finite(contribution):
             _log.warning("%s is skipped, because its gradient isn't finite", self.info)
@@ -133,7 +132,7 @@ class Assignment:
             self.keeps_state = True
             weight = NEGLIGIBLE_WEIGHT
             metrics = "{}"
-            state = before
+            state = self.before.checked_state()
         else:
             self.trainer.check_model_was_loaded(self.info)
             try:
@@ -176,15 +175,18 @@ class Assignment:
         gradient = GradientInfo(
             weight, metrics, stored, rows, compute_s, self._sketch, self.is_skipped
         )
-        result = trainer.backend.push(info, raw, gradient._replace(repeated_s=trainer.repeated_s))
+        is_with_worker = stored.replayed_rounds > 0 and not trainer.is_local
+        blake3 = state.blake3() if is_with_worker else b""
+        gradient = gradient._replace(repeated_s=trainer.repeated_s, state_blake3=blake3)
+        result = trainer.backend.push(info, raw, gradient)
         counts = result.ok and not result.is_repetition
         trainer.repeated_s = 0.0 if counts else trainer.repeated_s + compute_s
-        is_with_worker = stored.replayed_rounds > 0 and not trainer.is_local
         with trainer.states.keeping:
             if result.outcome is Outcome.OFFERED or is_with_worker:
                 trainer.drain.watch()
             if counts and self.after is None:
-                self.after = Held(state.detached(), info.round, result.digest, is_with_worker)
+                copy = state.detached()
+                self.after = Held(copy, info.round, result.digest, is_with_worker, blake3)
                 trainer.states.keep(info.shard, self.after)
         return result
 

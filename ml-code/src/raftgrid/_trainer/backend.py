@@ -83,6 +83,8 @@ class StateId(NamedTuple):
     """Of the step's gradient. Empty: the ledger gets the state only if a gradient names it."""
     epoch: int = 0
     """Lease epoch of the attempt that has made it. 0 is for this one."""
+    blake3: bytes = b""
+    """Of its bytes. Empty: the state was made after that gradient, so the ledger has none."""
 
 
 class StepInfo(NamedTuple):
@@ -182,6 +184,8 @@ class GradientInfo(NamedTuple):
     """In an elastic job: the round must wait for the main shard."""
     delay: int = 0
     """Of the loop, in updates."""
+    state_blake3: bytes = b""
+    """Of the state after the step, if only a worker gets that."""
 
 
 class Backend(Protocol):

@@ -32,7 +32,10 @@ SWITCHES = (
 @lru_cache(maxsize=None)
 def platform_fingerprint() -> bytes:
     """Returns a JSON object with sorted keys: architecture, BLAS, threads, variables, versions, the
-    processor features that NumPy uses. If PyTorch uses a GPU, that replaces the processor."""
+    processor features that NumPy uses. If PyTorch uses a GPU, that replaces the processor.
+
+    Call it only with a gradient: Lightning moves the model to its GPU after the job has got it.
+    """
     config = _config()
     found: Dict[str, Any] = {
         "arch": platform.machine(),

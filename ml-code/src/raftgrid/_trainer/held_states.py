@@ -10,6 +10,7 @@ import threading
 from typing import Dict, NamedTuple, Optional
 
 from .._generated import wire_limits
+from ..errors import RaftgridError
 from .backend import Backend, StateId, StepInfo, StoredState
 from .snapshot import Snapshot
 
@@ -23,6 +24,14 @@ class Held(NamedTuple):
     digest: bytes = b""
     """Of its gradient."""
     is_with_worker: bool = False
+    blake3: bytes = b""
+    """Of a state that is with the worker, as its gradient names it."""
+
+    def checked_state(self) -> Snapshot:
+        """Raises RaftgridError if the disk has changed it. The next attempt then replays it."""
+        if self.blake3 and self.state.blake3() != self.blake3:
+            raise RaftgridError(f"the state after round {self.round} is damaged on this machine")
+        return self.state
 
     def precedes(self, step: StepInfo) -> bool:
         """Returns whether this is the state that the ledger names for a step.
@@ -66,7 +75,8 @@ class HeldStates:
     def keep(self, shard: int, held: Held) -> None:
         """Replaces the state of a shard. Forgets those of shards that have moved away."""
         if held.is_with_worker:
-            self._backend.keep_state(StateId(shard, held.round + 1, held.digest), held.state)
+            name = StateId(shard, held.round + 1, held.digest, blake3=held.blake3)
+            self._backend.keep_state(name, held.state)
         recent = {other: it for other, it in self._held.items() if it.round + 1 >= held.round}
         self._held = {**recent, shard: held}
 

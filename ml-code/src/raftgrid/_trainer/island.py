@@ -54,6 +54,14 @@ class Island:
         torch.distributed.barrier(group=self._group)
         return values
 
+    def is_connected(self) -> bool:
+        """Returns False if the script has destroyed the process group of the ranks."""
+        if self.size == 1:
+            return True
+        import torch.distributed
+
+        return torch.distributed.is_initialized()
+
     def _connect(self) -> Any:
         import torch.distributed
 

@@ -9,11 +9,14 @@ from __future__ import annotations
 import json
 import logging
 import math
+from pathlib import Path
 from typing import Any, Dict, List, Mapping, Set
 
 from .._common.redaction import TASK_SECRETS
 from .._generated.wire_limits import METRICS_BYTES_MAX, METRICS_MAX, RESULT_BYTES_MAX
 
+_WHOLE_RESULT = "raftgrid-result.json"
+"""The worker keeps the files that a script writes."""
 _log = logging.getLogger("raftgrid")
 
 
@@ -49,8 +52,8 @@ def metrics_json(metrics: Mapping[str, Any]) -> str:
 
 def result_json(values: Mapping[str, Any]) -> str:
     """Returns a result as JSON. Numbers that aren't finite become null, arrays become lists, and
-    keys become text. Leaves out the largest values if there is too much. Raises TypeError for a
-    value that JSON doesn't have."""
+    keys become text. If there is too much, only a file has the largest values. Raises TypeError for
+    a value that JSON doesn't have."""
     plain: Dict[str, Any] = _plain(dict(values))
     sizes = {name: len(_dump({name: value})) - 1 for name, value in plain.items()}
     total = 1 + sum(sizes.values())
@@ -60,16 +63,16 @@ def result_json(values: Mapping[str, Any]) -> str:
             break
         total -= sizes[name]
         left_out.append(name)
-        del plain[name]
     if left_out:
+        Path(_WHOLE_RESULT).write_text(_dump(plain), encoding="utf-8")
         _log.warning(
-            "the result has no `%s`%s: results can have %d bytes of JSON; "
-            "push an artifact for more",
+            "the result has no `%s`%s: results can have %d bytes of JSON; the file %s has all",
             left_out[0],
             f" and {len(left_out) - 1} others" if len(left_out) > 1 else "",
             RESULT_BYTES_MAX,
+            _WHOLE_RESULT,
         )
-    return _dump(plain)
+    return _dump({name: value for name, value in plain.items() if name not in left_out})
 
 
 _not_finite: Set[str] = set()

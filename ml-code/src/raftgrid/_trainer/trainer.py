@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import logging
 import os
@@ -10,7 +11,7 @@ import tempfile
 import time
 import weakref
 from collections import deque
-from typing import Any, Callable, Container, Deque, Optional, Set, Tuple
+from typing import Any, Callable, Container, Deque, Iterator, Optional, Set, Tuple
 
 from .._aggregation.round_rule import RoundRule
 from .._common.limits import REJECTED_STEPS_KEPT
@@ -27,6 +28,7 @@ from .held_states import HeldStates
 from .island import Island
 from .kernels import use_deterministic_kernels
 from .local_backend import LocalBackend
+from .model_use import ModelUse
 from .snapshot import Snapshot
 
 _log = logging.getLogger("raftgrid")
@@ -63,11 +65,9 @@ class Trainer:
         self._model_version = -1
         self._model_arrays: Optional[Params] = None
         """Views of `_model`."""
-        self._script_version: Optional[int] = None
-        """Version of the model that the script got last."""
+        self._model_use = ModelUse()
         self._rejected: Deque[Tuple[int, int]] = deque(maxlen=REJECTED_STEPS_KEPT)
         self._expects_deltas = False
-        self._warned_of_old_model = False
         self._warned_of_public_noise = False
 
     def init_model(
@@ -96,7 +96,7 @@ class Trainer:
             )
         result = self.island.from_first(lambda: self._offer_model(values, rule, stored))
         self.share_local_model()
-        self._script_version = None if result.outcome is Outcome.MISMATCH else 0
+        self._model_use.note_first(params, result.outcome is not Outcome.MISMATCH)
         return result
 
     def _for_first_rank(self, file: FrozenFile, artifact: str) -> Optional[File]:
@@ -199,14 +199,15 @@ class Trainer:
         """See `Step.load`."""
         model = self.model(version, model_id)
         self._reshard(params)
+        loaded = params
         if self._description is not None and pytree.is_module(params):
             torch_module.fill(
                 params, model, self._guard.check(params, model, self._description.frozen)
             )
         else:
-            params = pytree.fill({} if params is None else params, model)
-        self._script_version = self._model_version
-        return params
+            loaded = pytree.fill({} if params is None else params, model)
+        self._model_use.note_load(self._model_version, params)
+        return loaded
 
     def _reshard(self, params: Any) -> None:
         if "torch.distributed.fsdp" in sys.modules and pytree.is_module(params):
@@ -233,15 +234,18 @@ class Trainer:
         return tensors
 
     def check_model_was_loaded(self, step: StepInfo) -> None:
-        """Warns once if the script never got the model of a step that it pushes. It's no error,
-        because what the script computes may not depend on the model."""
-        if self._script_version != step.model_version and not self._warned_of_old_model:
-            self._warned_of_old_model = True
-            _log.warning(
-                "%s: the script trains an old model, because it didn't load that of this step: "
-                "call step.load(params) at the start of each step",
-                step,
-            )
+        """Raises ScriptRefused if the script has computed a step from an old model."""
+        with self.refusals():
+            self._model_use.check(step.model_version)
+
+    @contextlib.contextmanager
+    def refusals(self) -> Iterator[None]:
+        """Tells the job of an error that every retry would have, too."""
+        try:
+            yield
+        except ScriptRefused as error:
+            self.backend.report_refusal(str(error))
+            raise
 
     def check_gradient_is_expected(self, step: StepInfo) -> None:
         """Warns once if the optimizer takes deltas. It's no error, because the script may compute

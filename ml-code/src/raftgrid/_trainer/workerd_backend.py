@@ -155,23 +155,14 @@ class WorkerdBackend:
     def init_model(self, file: File, rule: RoundRule) -> PushResult:
         first: Dict[str, Any] = dict(
             optimizer=rule.optimizer_message(),
-            platform_fingerprint=platform_fingerprint(),
             pins_shards=rule.pins_shards,
             digest=file.sha256(),
         )
         self._pins_shards = rule.pins_shards
         if self._optimizer is not None and self._optimizer != first["optimizer"]:
-            # The script of a resumed job may have changed.
-            if "average" in (self._optimizer.algorithm, first["optimizer"].algorithm):
-                raise ScriptRefused(
-                    "a job can't change between the mean of models and an outer optimizer: "
-                    "keep `outer` and `bits` as they were, or submit a new job"
-                )
-            _log.warning(
-                "the job keeps its optimizer and schedule (%s), "
-                "and ignores those of the script (%s)",
-                *(" ".join(str(each).split()) for each in (self._optimizer, first["optimizer"])),
-            )
+            reason = _other_optimizer(self._optimizer, first["optimizer"])
+            self.report_refusal(reason)
+            raise ScriptRefused(reason)
         combine = rule.combine_message()
         if combine is not None:
             first["combine"] = combine
@@ -324,6 +315,7 @@ class WorkerdBackend:
 
     def _give_to_worker(self, name: StateId, state: Snapshot, is_final: bool) -> bool:
         """Returns False if the worker can't keep the state."""
+        name = name._replace(blake3=name.blake3 or state.blake3())
         try:
             self._call("KeepState", partial(self._send_state, name, state, is_final))
         except LeaseLost:
@@ -374,7 +366,7 @@ class WorkerdBackend:
 
     def get_held_state(self, name: StateId) -> Optional[Snapshot]:
         deadline_s = time.monotonic() + STATE_COPY_WAIT_S
-        wanted = ml_pb2.StateId(**name._asdict())
+        wanted = _id_message(name)
         with tempfile.TemporaryFile() as file:
             while True:
                 chunk = self._ask("GetState", ml_pb2.GetStateRequest(id=wanted, offset=file.tell()))
@@ -384,7 +376,7 @@ class WorkerdBackend:
                 elif not chunk.data or file.tell() > chunk.total_bytes:
                     return None
                 elif file.tell() == chunk.total_bytes:
-                    return Snapshot.of_file(file)
+                    return _if_intact(Snapshot.of_file(file), name.blake3 or chunk.blake3)
 
     def _ask(self, method: str, request: Any) -> Any:
         call = getattr(self._task, method)
@@ -464,6 +456,7 @@ class WorkerdBackend:
             skipped=gradient.is_skipped,
             needs_main=gradient.needs_main,
             delay=gradient.delay,
+            state_blake3=gradient.state_blake3,
         )
         if gradient.batches is not None:
             first["batches"] = types_pb2.BatchSpan(**gradient.batches._asdict())
@@ -629,6 +622,20 @@ class WorkerdBackend:
             raise LeaseLost(f"{name}: the workerd that started this process is gone") from error
 
 
+def _other_optimizer(of_job: ml_pb2.Optimizer, of_script: ml_pb2.Optimizer) -> str:
+    """Says why the changed script of a resumed job is refused."""
+    if "average" in (of_job.algorithm, of_script.algorithm):
+        return (
+            "a job can't change between the mean of models and an outer optimizer: "
+            "keep `outer` and `bits` as they were, or submit a new job"
+        )
+    old, new = (" ".join(str(each).split()) for each in (of_job, of_script))
+    return (
+        "a job gets another optimizer or schedule only if it goes back: resume it with "
+        f"--from-round and its last round, or keep the old ones. It has ({old}), the script ({new})"
+    )
+
+
 def _step_info(step: ml_pb2.ShardStep) -> StepInfo:
     return StepInfo(
         step.round,
@@ -646,22 +653,37 @@ def _step_info(step: ml_pb2.ShardStep) -> StepInfo:
         tuple(step.sync_messages),
         has_moved=step.has_moved,
         has_same_program=step.has_same_program,
-        held_state=_state_id(step.held_state) if step.HasField("held_state") else None,
+        held_state=_held_state(step) if step.HasField("held_state") else None,
         is_elastic=step.is_elastic,
         donor=_step_info(step.donor) if step.HasField("donor") else None,
         early_updates=step.early_updates,
     )
 
 
-def _state_id(name: ml_pb2.StateId) -> StateId:
-    return StateId(name.shard, name.next_round, name.digest, name.epoch)
+def _held_state(step: ml_pb2.ShardStep) -> StateId:
+    name = step.held_state
+    return StateId(name.shard, name.next_round, name.digest, name.epoch, step.held_state_blake3)
+
+
+def _id_message(name: StateId) -> ml_pb2.StateId:
+    return ml_pb2.StateId(
+        shard=name.shard, next_round=name.next_round, digest=name.digest, epoch=name.epoch
+    )
+
+
+def _if_intact(state: Snapshot, blake3: bytes) -> Optional[Snapshot]:
+    if state.blake3() == blake3:
+        return state
+    _log.warning("a worker's copy of a state has another digest, so its steps are replayed")
+    return None
 
 
 def _state_messages(
     name: StateId, total_bytes: int, is_final: bool, parts: Iterable[Union[Snapshot, Location]]
 ) -> Iterator[workerd_pb2.StatePart]:
-    state_id = ml_pb2.StateId(**name._asdict())
-    yield workerd_pb2.StatePart(id=state_id, total_bytes=total_bytes, is_final=is_final)
+    yield workerd_pb2.StatePart(
+        id=_id_message(name), total_bytes=total_bytes, is_final=is_final, blake3=name.blake3
+    )
     for part in parts:
         if isinstance(part, Location):
             yield workerd_pb2.StatePart(**part._asdict())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 import sys
 from pathlib import Path
 from typing import Dict, Sequence
@@ -22,6 +23,8 @@ from ._transfers import upload_by_content
 
 _CREDENTIAL_WORDS = ("_TOKEN", "_SECRET", "PASSWORD", "API_KEY", "ACCESS_KEY")
 """Endings of the names of variables that usually hold a credential."""
+_CREDENTIAL = re.compile(r"[^\s<\[/$]\S{7,}")
+"""Unlike `<|endoftext|>` in EOS_TOKEN, a path or a switch."""
 _LEFT_OUT_NAMED = 4
 
 
@@ -30,7 +33,7 @@ def submit(connection: Connection, job: JobFile) -> str:
     spec = job.spec
     if not spec.name:
         raise Refused('the job has no name; try: name = "NAME"')
-    _warn_of_mistakes(connection, spec)
+    _refuse_credentials(spec)
     if job.folder is not None:
         upload_folder(connection, spec, job.folder, job.needed, job.inputs)
     _upload_inputs(connection, job)
@@ -125,14 +128,14 @@ def _check_that_it_runs(connection: Connection, name: str) -> None:
         raise Refused(f"{cause}; try: another name, or client.job({name!r}).delete()")
 
 
-def _warn_of_mistakes(connection: Connection, spec: job_pb2.JobSpec) -> None:
+def _refuse_credentials(spec: job_pb2.JobSpec) -> None:
     tasks = [spec.task, *(step.spec for step in spec.dag)]
-    for name in {variable.key for task in tasks for variable in task.env}:
-        if name.endswith(_CREDENTIAL_WORDS):
-            _note(f"warning: all who may read the job see {name}; use gridctl secret put {name}")
-    trains_without_gpu = spec.HasField("train") and not spec.task.resources.gpus
-    if trains_without_gpu and any(node.capacity.gpus for node in connection.nodes()):
-        _note('the trainers get no GPU; to give each one, use task={"gpus": 1}')
+    for name, value in ((it.key, it.value) for task in tasks for it in task.env):
+        if name.endswith(_CREDENTIAL_WORDS) and _CREDENTIAL.fullmatch(value):
+            raise Refused(
+                f"all who may read the job would see {name}; "
+                f'try: gridctl secret put {name}, and secrets = ["{name}"] in [task]'
+            )
 
 
 def _note(text: str) -> None:

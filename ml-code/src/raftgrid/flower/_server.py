@@ -56,8 +56,10 @@ def run_server(job: Job, settings: Settings) -> None:
     except (Exception, SystemExit) as error:
         if not isinstance(error, SystemExit) or error.code:
             fail(traceback.format_exc())
+    # Flower's strategies continue even if all clients fail.
+    if grid.error_replies and grid.error_replies == grid.outbox.sent:
+        fail(f"all {grid.error_replies} messages got an error; see gridctl job logs {job.job_id}")
     if grid.error_replies:
-        # Flower's strategies continue even if all clients fail.
         print(
             f"warning: {grid.error_replies} of {grid.outbox.sent} messages got an error as their "
             f"reply; see gridctl job logs {job.job_id}"

@@ -59,7 +59,7 @@ def note_changes(baseline: Dict[str, Any], declared: Declared) -> None:
 
 
 def without_tensors_of_training(values: Values) -> Values:
-    """Frees what only the donor's state must have, because a GPU may have no room for both."""
+    """Frees what only the donor's state must have."""
     objects = values["declared"]["objects"]
     kept = [*values["baseline"]["objects"], LOADERS]
     values["declared"]["objects"] = {name: objects[name] for name in kept if name in objects}

@@ -81,14 +81,3 @@ class Cursor:
                 f"the stored state is at batch {position}, but the loader ends after "
                 f"{self.fetched}: give it the same data at each start of the script"
             )
-
-
-def start_persistent_workers(loader: Any) -> None:
-    """Only the first pass over such a loader draws a seed for its workers. Call it before a new
-    process continues with a later pass."""
-    loader = _generators.unwrapped(loader)
-    if getattr(loader, "persistent_workers", False):
-        generators = _generators.of_loader(loader)
-        before = _generators.capture(generators)
-        iter(getattr(loader, "base_dataloader", loader))
-        _generators.restore(before, generators)

@@ -15,6 +15,7 @@ import torch
 from torch.utils.data import DataLoader, Dataset, IterableDataset, SequentialSampler
 
 from .._common.limits import SAMPLED_ROWS, SKETCHED_VALUES
+from ..seeds import shard_seed
 from . import _generators
 
 _ROUNDING = 1e-6
@@ -75,10 +76,12 @@ class Rows(Dataset):
 
 
 class Stream(IterableDataset):
-    """Every S-th row of a stream. Each shard reads all of it."""
+    """Every S-th row of a stream. Each shard reads all of it, with the same random numbers."""
 
     def __init__(self, dataset: Any, shard: int, num_shards: int, is_even: bool = False) -> None:
         self.dataset = dataset
+        self.seed = 0
+        """Of the global generators while the next pass reads the stream."""
         self._is_even = is_even
         self._shard = shard
         self._num_shards = num_shards
@@ -86,6 +89,11 @@ class Stream(IterableDataset):
         """A loader's worker may write it."""
 
     def __iter__(self) -> Iterator[Any]:
+        worker = torch.utils.data.get_worker_info()
+        seed = shard_seed(self.seed, worker.id if worker else 0, 0)
+        return _generators.with_own_numbers(self._own_rows(), seed)
+
+    def _own_rows(self) -> Iterator[Any]:
         if self._is_even:
             groups = zip(*[self._all_rows()] * self._num_shards)
             return (group[self._shard] for group in groups)
@@ -141,6 +149,13 @@ def arrange_for(loader: Any) -> None:
         return
     sampler = getattr(loader.batch_sampler or loader, "sampler", None)
     loader.dataset.arrange(is_read_in_order=isinstance(sampler, SequentialSampler))
+
+
+def end_workers_with_each_pass() -> None:
+    """Turns `persistent_workers` off in all loaders of this process, also in those of evaluations.
+    No state has the generators of such workers. New ones get their seeds from this process."""
+    never = property(lambda _loader: False, lambda _loader, _value: None)
+    setattr(DataLoader, "persistent_workers", never)  # noqa: B010
 
 
 def fingerprint(data: Any) -> List[float]:

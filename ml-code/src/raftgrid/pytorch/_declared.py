@@ -27,6 +27,10 @@ class Declared:
         self._stateful: Dict[str, Any] = {}
         self._settings: Dict[str, _settings.Settings] = {}
 
+    @property
+    def optimizer_names(self) -> List[str]:
+        return list(self._settings)
+
     def add(self, name: str, value: Any) -> None:
         """Ignores None. Raises ScriptRefused for an object whose state it can't get."""
         if isinstance(value, torch.nn.Module):

@@ -33,9 +33,6 @@ class Output:
         self._initial = dict(self._versions())
         self._copies: Dict[Tuple[str, _Version], Snapshot] = {}
 
-    def has_changed(self) -> bool:
-        return any(version != self._initial.get(name) for name, version in self._versions())
-
     def save(self) -> Snapshot:
         """Copies only the files that have changed since the last call."""
         copies = {}

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import itertools
 import random
-from typing import Any, Dict, Mapping
+from typing import Any, Dict, Iterator, List, Mapping, TypeVar
 
 import numpy as np
 import torch
 
 from .._tensors import gpu_copies
 
+T = TypeVar("T")
 States = Dict[str, Any]
 """By the names of their generators. A whole number is a seed."""
 LOADERS = "generators of loaders"
@@ -19,27 +21,70 @@ KINDS = (torch.Generator, np.random.Generator, np.random.RandomState, random.Ran
 
 def capture(own: Mapping[str, Any]) -> States:
     """Returns the states of the global generators, and of those in `own`."""
-    states = {name: state_of(generator) for name, generator in _with_globals(own).items()}
-    if kind := gpu_copies.gpu_kind():
-        gpu = torch.get_device_module(kind)
-        # Reading the state would start a GPU that the script doesn't use.
-        is_used = not hasattr(gpu, "is_initialized") or gpu.is_initialized()
-        if is_used:
-            states[f"global {kind}"] = gpu.get_rng_state()
+    states = _capture_on_host(own)
+    kind = gpu_copies.gpu_kind()
+    gpu = torch.get_device_module(kind) if kind else None
+    # Reading a state would start a GPU that the script doesn't use.
+    if gpu is not None and (not hasattr(gpu, "is_initialized") or gpu.is_initialized()):
+        states[f"global {kind}"] = gpu.get_rng_state()
+        for index in _other_gpus(gpu):
+            states[f"global {kind}:{index}"] = gpu.get_rng_state(index)
     return states
 
 
 def restore(states: States, own: Mapping[str, Any]) -> None:
     """Undoes `capture`. A shard may have moved to a machine with another kind of GPU, or none."""
+    _restore_on_host(states, own)
+    kind = gpu_copies.gpu_kind()
+    if f"global {kind}" not in states:
+        return
+    gpu = torch.get_device_module(kind)
+    current = states[f"global {kind}"]
+    if isinstance(current, int):
+        gpu.manual_seed(current)
+    else:
+        gpu.set_rng_state(current)
+    for index in _other_gpus(gpu):
+        other = states.get(f"global {kind}:{index}")
+        if isinstance(other, int):
+            with gpu.device(index):
+                gpu.manual_seed(other)
+        elif other is not None:
+            gpu.set_rng_state(other, index)
+
+
+def _other_gpus(gpu: Any) -> List[int]:
+    """A model may be on any card, and on several, without `set_device`."""
+    if not hasattr(gpu, "get_rng_state_all"):
+        return []
+    return [index for index in range(gpu.device_count()) if index != gpu.current_device()]
+
+
+def _capture_on_host(own: Mapping[str, Any]) -> States:
+    return {name: state_of(generator) for name, generator in _with_globals(own).items()}
+
+
+def _restore_on_host(states: States, own: Mapping[str, Any]) -> None:
     for name, generator in _with_globals(own).items():
         if name in states:
             _set(generator, states[name])
-    kind = gpu_copies.gpu_kind()
-    state = states.get(f"global {kind}")
-    if isinstance(state, int):
-        torch.get_device_module(kind).manual_seed(state)
-    elif state is not None:
-        torch.get_device_module(kind).set_rng_state(state)
+
+
+def with_own_numbers(items: Iterator[T], seed: int) -> Iterator[T]:
+    """Computes each item with global generators that follow only from the seed. The script's own
+    numbers stay as they are."""
+    inner: States = dict.fromkeys(_with_globals({}), seed % 2**32)
+    while True:
+        outer = _capture_on_host({})
+        _restore_on_host(inner, {})
+        try:
+            found = list(itertools.islice(items, 1))
+            inner = _capture_on_host({})
+        finally:
+            _restore_on_host(outer, {})
+        if not found:
+            return
+        yield found[0]
 
 
 def unwrapped(loader: Any) -> Any:

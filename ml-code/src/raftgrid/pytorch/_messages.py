@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 import json
-from typing import Any, Dict, Iterator, List, NamedTuple, Optional, Sequence
+from typing import Any, Dict, List, NamedTuple, Optional, Sequence
 
 from ..errors import ScriptRefused
 from . import _data
@@ -102,38 +102,37 @@ def check(messages: Sequence[Message]) -> None:
             )
         if not _data.are_equal(main.data, other.data):
             raise different_data(f"shard {shard} has another data set than shard {main.shard}")
+    _check_streams(messages)
+    _check_elastic(messages)
 
 
-def warnings(messages: Sequence[Message]) -> Iterator[str]:
-    """Yields what is probably a mistake of the script."""
-    changes = [each.change for each in messages if each.change]
-    if len(set(changes)) < len(changes):
-        yield (
-            "several shards train on the same batches: "
-            "use run.shard_of(dataset), or add run.shard to the seed of the data"
+def _check_streams(messages: Sequence[Message]) -> None:
+    rows = [[each.first_row] for each in messages if each.first_row is not None]
+    if not all(_data.are_equal(rows[0], row) for row in rows):
+        raise ScriptRefused(
+            "the stream begins with another row in each shard, so the shards would miss rows: "
+            "give its generator one seed for all shards, or split it by run.shard without shard_of"
         )
-    if all(each.updates > 1 and each.change == 0 for each in messages):
-        yield (
-            "the updates of a round seem to have changed no weight: "
-            "check that the script trains the model that it has passed to raftgrid"
-        )
+
+
+def _check_elastic(messages: Sequence[Message]) -> None:
+    """A shard that is slow or returns takes the position and the counters of another one."""
     if len({each.position for each in messages}) > 1:
-        yield (
+        raise ScriptRefused(
             "the shards of this elastic job sync at different positions: give all the same number "
             "of batches, keep counters in run.state, and use run.position in the place of enumerate"
         )
     if len({each.counter_starts for each in messages} - {None}) > 1:
-        yield (
-            "a counter of the loop begins at another value in each shard. In an elastic job, a "
-            "shard that is slow or returns takes the counters of another one, and may then use its "
-            "rows: begin at the same value, and add the offset of run.shard where you use it"
+        raise ScriptRefused(
+            "a counter of the loop begins at another value in each shard, and those of an elastic "
+            "job take each other's counters: begin at the same value, and add the offset of "
+            "run.shard where you use it"
         )
-    rows = [[each.first_row] for each in messages if each.first_row is not None]
-    if not all(_data.are_equal(rows[0], row) for row in rows):
-        yield (
-            "the stream begins with another row in each shard. If it shuffles, the shards miss "
-            "rows: give it a generator with one seed for all shards, or split it by run.shard"
-        )
+
+
+def have_same_batches(messages: Sequence[Message]) -> bool:
+    changes = [each.change for each in messages if each.change]
+    return len(set(changes)) < len(changes)
 
 
 def different_data(finding: str) -> ScriptRefused:

@@ -16,6 +16,9 @@ from .._tensors import gpu_copies, torch_module
 from ..errors import ScriptRefused
 
 ADVICE = "loop over run.epochs(count), and remove the script's own resume"
+_loads: List[None] = []
+"""Has an item for each `load_state_dict`. A copy or a pickle of the model takes the hook along, so
+that must be a plain function."""
 
 
 class OwnResume:
@@ -29,6 +32,19 @@ class OwnResume:
         self._first = self._given
         """What the first process of the shard has given."""
         self._after_passes: List[int] = []
+        self._has_first_loaded: Optional[bool] = None
+        """Whether that process has loaded a model between `Run` and its loop."""
+        self._hooks = [
+            each.register_load_state_dict_post_hook(_note_load)
+            for each in module.modules()
+            if not isinstance(each, torch.jit.ScriptModule)
+        ]
+
+    def note_first_loop(self) -> None:
+        while self._hooks:
+            self._hooks.pop().remove()
+        if self._has_first_loaded is None:
+            self._has_first_loaded = bool(_loads)
 
     def note_restored(self) -> None:
         self._restored = _checksum(self._module)
@@ -40,18 +56,29 @@ class OwnResume:
     def check(self) -> None:
         """Call it where a new process would skip its first pass. Raises ScriptRefused."""
         loaded = {self._given} | ({_checksum(self._module)} - {self._restored})
-        if (loaded - {self._first}) & set(self._after_passes):
+        # The file may have the restored model, which no checksum shows.
+        has_loaded_more = bool(_loads) and not self._has_first_loaded
+        if has_loaded_more or (loaded - {self._first}) & set(self._after_passes):
             raise ScriptRefused(
                 "the script has loaded the model of a finished epoch, and run.batches would skip "
                 f"the finished epochs again: {ADVICE}"
             )
 
     def state_dict(self) -> Dict[str, Any]:
-        return {"first": self._first, "after passes": self._after_passes}
+        return {
+            "first": self._first,
+            "after passes": self._after_passes,
+            "has first loaded": self._has_first_loaded,
+        }
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         self._first = state["first"]
         self._after_passes = list(state["after passes"])
+        self._has_first_loaded = state.get("has first loaded", self._has_first_loaded)
+
+
+def _note_load(*_: Any) -> None:
+    _loads.append(None)
 
 
 def _checksum(module: Any) -> int:

@@ -69,12 +69,15 @@ def check_may_be_stored(file: Any) -> None:
         )
 
 
-def to_values(part: Snapshot) -> Any:
-    """The file comes from the cluster, so it must not be able to run code."""
+def to_values(part: Snapshot, on_host: bool = False) -> Any:
+    """The file comes from the cluster, so it must not be able to run code.
+
+    on_host: False puts each tensor on the device that it came from.
+    """
     with tempfile.TemporaryFile() as file, torch.serialization.safe_globals(_numpy_globals()):
         file.writelines(part.views())
         file.seek(0)
-        return torch.load(file, weights_only=True)
+        return torch.load(file, "cpu" if on_host else None, weights_only=True)
 
 
 def _numpy_globals() -> List[Any]:

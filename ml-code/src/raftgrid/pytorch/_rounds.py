@@ -145,6 +145,11 @@ class Rounds:
         self.journal.note_loaded(self.round)
         self.weights.load(self._model(self.round))
 
+    def has_weights_of_job(self) -> bool:
+        """Returns whether the script's modules still have the bits of the current model."""
+        is_equal = self.weights.equals(self._model(self.round))
+        return self._island.from_first(lambda: is_equal)
+
     def state_of_weights(self, with_model: bool) -> Dict[str, Any]:
         """See `Weights.state_dict`. The job's first gradients wait for their states, so these don't
         repeat the first model."""

@@ -17,12 +17,15 @@ from typing import (
 )
 
 from .._common.limits import EMPTY_LOOPS_MAX
+from .._script import checks
 from .._trainer.backend import BatchSpan
 from ..optimizer import Optimizer
 from . import _data, _generators, _messages, _own_resume
 from ._adoption import Adoption
 from ._counters import Counters, Numbers
-from ._cursor import Cursor, start_persistent_workers
+from ._cursor import Cursor
+from ._first_use import FirstUse
+from ._job_seed import JobSeed
 from ._messages import Kind, Message
 from ._parts import Parts
 from ._shard import EVERY_DEFAULT, Shard
@@ -136,7 +139,13 @@ class Run(Shard):
         self._has_stepped = False
         """In the current batch."""
         self._has_unsynced_batches = False
-        self._has_skipped_epochs = False
+        self._has_left_loop = False
+        """Early, and without a sync so far."""
+        self._first_use: Optional[FirstUse] = None
+        self._has_synced_for_left_loop = False
+        """And no loop or epoch has begun since."""
+        self._job_seed: Optional[JobSeed] = None
+        """None before the first loop."""
         self._own_resume: Optional[_own_resume.OwnResume] = None
         self._loader_generators = _generators.OfLoaders()
         self._declared.add(_generators.LOADERS, self._loader_generators)
@@ -144,6 +153,7 @@ class Run(Shard):
         if not self._is_in_job:
             return
         with self._refusals():
+            checks.check_loops()
             self._own_resume = _own_resume.OwnResume(self._declared.as_one_module())
         self._declared.add("own resume", self._own_resume)
         self._join()
@@ -173,15 +183,21 @@ class Run(Shard):
     def batches(self, loader: Iterable[T]) -> Iterable[T]:
         """Yields the items of any iterable, such as a `DataLoader`, a `zip` or `range(steps)`.
 
-        It syncs between two of them, and waits for all shards after the last one. After a crash,
-        it loads and drops the items that the stored state has used.
+        It syncs between two of them, and waits for all shards after the last one. If the script
+        leaves the loop early, it syncs before the model is used again. After a crash, it loads and
+        drops the items that the stored state has used.
         """
         _data.arrange_for(loader)
         return _Loop(loader, lambda: self._batches(loader))
 
     def sync(self) -> None:
         """Replaces the model by the job's next one. Call it on all shards: before an evaluation or
-        a save inside the loop over batches, and after a `break`."""
+        a save inside the loop over batches. With several ranks, also call it after a `break`."""
+        # Only the shards that have used their model since the `break` have synced for it.
+        was_done = self._has_synced_for_left_loop
+        self._has_synced_for_left_loop = False
+        if was_done and self._rounds is not None and self._rounds.has_weights_of_job():
+            return
         if self._target is None:
             self._has_unsynced_batches = True
             self._sync(Kind.EVALUATION)
@@ -192,6 +208,7 @@ class Run(Shard):
         """Returns the mean of a number over all shards and ranks, for a common decision. All must
         call it at the same place. It takes a round. It leaves the model alone, except that it
         ends the delay of the last sync."""
+        self._sync_left_loop()
         means = self._scopes[-1].means
         if self._target is not None:
             recorded = self._stored_scope(len(self._scopes) - 1).means
@@ -216,7 +233,13 @@ class Run(Shard):
                 self._begin_epoch(depth, (*loop, epoch), count)
                 if self._needs_state():
                     self._keep(self._capture(self._place(self._scopes[-1].path), with_model=True))
-                yield epoch
+                self._note_progress()
+                try:
+                    yield epoch
+                except GeneratorExit:
+                    self._has_unsynced_batches |= self._scopes[-1].loops == 0
+                    self._leave_loop()
+                    raise
                 values.end_iteration(before_loop)
                 self._end_epoch()
                 if self._has_ended:
@@ -241,7 +264,6 @@ class Run(Shard):
                 f"the stored state is in epoch {epoch} of {stored.epochs}, but the loop now has "
                 f"{count}: pass the number of all epochs, and remove the script's own resume"
             )
-        self._has_skipped_epochs = epoch > 0
         return epoch
 
     def _begin_epoch(self, depth: int, path: _Path, count: int) -> None:
@@ -256,31 +278,66 @@ class Run(Shard):
     def _end_epoch(self) -> None:
         if self._target is not None:
             self._refuse_other_loops()
-        if self._has_unsynced_batches and self.num_shards > 1:
-            self._warn_once(
-                "the loop over run.batches was left early, so the rest of the epoch had only this "
-                "shard's model: call run.sync() after a break"
-            )
         # Its code has trained without `batches`, or has left them early.
         self._has_unsynced_batches |= self._scopes[-1].loops == 0
-        if self._has_unsynced_batches or self._has_own_model:
+        # The shards that haven't used their model since a `break` wait for the others here.
+        if self._lacks_last_sync or self._has_synced_for_left_loop:
             self._sync(Kind.EPOCH)
+
+    def _note_progress(self) -> None:
+        self._has_synced_for_left_loop = False
+        if self._failures is not None:
+            self._failures.note_progress()
+
+    def _leave_loop(self) -> None:
+        """The script has left a loop early, perhaps by an exception. See `_first_use`."""
+        if self._rounds is None or self._has_left_loop or not self._lacks_last_sync:
+            return
+        self._has_left_loop = True
+        is_mean = self._averaging.outer is None and self._averaging.bits == 32
+        keeps_model = self.num_shards == 1 and is_mean
+        if self._trainer.island.size == 1 or not keeps_model:
+            self._first_use = FirstUse(self._rounds.weights.tensors(), self._on_first_use)
+
+    def _on_first_use(self) -> bool:
+        if self._is_ending_badly():
+            return False
+        if self._trainer.island.size > 1:  # the other ranks may not use theirs
+            self._refuse("the script uses its model after a break: call run.sync() on all ranks")
+        self._sync_left_loop()
+        return True
+
+    def _sync_left_loop(self) -> None:
+        if self._has_left_loop:
+            self._sync(Kind.EVALUATION)
+            self._has_synced_for_left_loop = True
+
+    @property
+    def _lacks_last_sync(self) -> bool:
+        return self._has_unsynced_batches or self._has_own_model
+
+    def _make_last_sync(self) -> None:
+        self._sync(Kind.EVALUATION)
+
+    def _stop_watching(self) -> None:
+        if self._first_use is not None:
+            self._first_use.cancel()
+            self._first_use = None
 
     def _batches(self, loader: Any) -> Iterator[Any]:
         loop = self._begin_loop()
         if loop is None:
-            self._skip_pass(loader)
+            self._skip_pass()
             return
-        if len(loop) == 1 and loop[0] > 0:
-            self._warn_once(
-                "after a crash, run.batches skips the passes that are finished. If the script "
-                f"skips them too, the job ends too early: {_own_resume.ADVICE}"
-            )
         before_loop = self._declared.values.begin_loop()
         cursor = self._open(loader, loop)
         self._cursor = cursor
         try:
             pace = yield from self._train(cursor, loop, _length(loader))
+        except GeneratorExit:
+            if self._cursor is cursor:
+                self._leave_loop()
+            raise
         finally:
             if self._rounds is not None:
                 self._rounds.await_push()
@@ -293,25 +350,23 @@ class Run(Shard):
             self._own_resume.note_end_of_pass()
             self._end_loop(self._place(loop, cursor))
 
-    def _skip_pass(self, loader: Any) -> None:
+    def _skip_pass(self) -> None:
         if self._target is None or self._own_resume is None:
             return
-        start_persistent_workers(loader)
         is_first_loop = len(self._scopes) == 1 and self._scopes[0].loops == 1
         if is_first_loop:
             with self._refusals():
                 self._own_resume.check()
 
     def _open(self, loader: Any, loop: _Path) -> Cursor:
-        self._check_loader(loader)
+        assert self._job_seed is not None
+        self._job_seed.apply_to_loader(loader)
+        self._seed_streams(*loop)
         cursor = Cursor(loader, self._declared.generators)
         self._loader_generators.attach(loop[-1], loader)
         batch_size = getattr(_generators.unwrapped(loader), "batch_size", None)
         self._pass = BatchSpan(_name(loop), 0, 0, 0, batch_size if type(batch_size) is int else 0)
         self._synced_position = 0
-        if self._has_skipped_epochs:
-            self._has_skipped_epochs = False
-            start_persistent_workers(loader)
         if self._target is not None:
             if self._target["path"] != loop:
                 self._refuse_other_loops()
@@ -348,6 +403,7 @@ class Run(Shard):
             self._pass = self._pass._replace(used=cursor.fetched)
             self._has_stepped = False
             self._has_unsynced_batches = True
+            self._note_progress()
             yield batch
             if self._cursor is not cursor:
                 self._refuse(
@@ -431,6 +487,9 @@ class Run(Shard):
             self._updates += 1
 
     def _sync(self, kind: Kind, skipped: int = 0, counters: Optional[Numbers] = None) -> None:
+        self._stop_watching()
+        self._has_left_loop = False
+        self._has_synced_for_left_loop = False
         # A batch can change the model without an optimizer, as that of a batch norm does.
         has_no_update = self._has_unsynced_batches and not self._updates
         self._updates += has_no_update
@@ -456,6 +515,9 @@ class Run(Shard):
 
     def _begin_loop(self) -> Optional[_Path]:
         """Returns None if the loop is empty: the job or the stored state is behind it."""
+        self._sync_left_loop()
+        if self._job_seed is None:
+            self._begin_first_loop()
         if self._fingerprint is None:
             self._fingerprint = []  # data that are made inside of a loop may change
         if self._has_ended:
@@ -466,6 +528,12 @@ class Run(Shard):
         scope.loops += 1
         is_behind = self._target is not None and self._target["path"][: len(loop)] != loop
         return None if is_behind or self._has_ended else loop
+
+    def _begin_first_loop(self) -> None:
+        self._job_seed = JobSeed(self._trainer.backend.info.seed if self._is_in_job else 0)
+        self._job_seed.apply_to_loop(self._declared.generators)
+        if self._own_resume is not None:
+            self._own_resume.note_first_loop()
 
     def _count_empty_loop(self) -> None:
         """A `while` around `batches` would never end."""

@@ -6,7 +6,6 @@ import atexit
 import contextlib
 import logging
 import os
-import sys
 from pathlib import Path
 from typing import Any, Dict, Iterator, List, Mapping, NoReturn, Optional, Sequence, Union
 
@@ -19,11 +18,14 @@ from .._trainer.reports import metrics_json
 from .._trainer.trainer import Trainer
 from ..errors import ScriptRefused, TensorFileError
 from ..job import connect
-from . import _adoption, _data, _first_data, _generators, _messages, _parts
+from ..seeds import shard_seed
+from . import _adoption, _data, _first_data, _generators, _large_tensors, _messages, _parts
 from ._adoption import Adoption
 from ._declared import Declared
+from ._failures import Failures
 from ._files import Output, overlay
 from ._messages import Kind, Message
+from ._other_steps import OtherSteps
 from ._parts import Parts
 from ._rounds import Report, Rounds
 from ._weights import Averaging, Weights
@@ -62,7 +64,10 @@ class Shard:
         self._target: Optional[Dict[str, Any]] = None
         """The place of the stored state in the loop, until the script has reached it."""
         self._fingerprint: Optional[List[float]] = None
-        self._stream: Optional[_data.Stream] = None
+        self._streams: List[_data.Stream] = []
+        self._other_steps: Optional[OtherSteps] = None
+        """Until the job's first sync."""
+        self._failures: Optional[Failures] = None
         self._metrics: Dict[str, List[Any]] = {}
         self._warnings: set[str] = set()
         info = self._trainer.backend.info
@@ -96,7 +101,7 @@ class Shard:
 
     @property
     def is_main(self) -> bool:
-        """True in exactly one process: rank 0 of shard 0. Its files become the job's outputs."""
+        """True in exactly one process: rank 0 of shard 0. Its files win in the job's outputs."""
         return self.shard == 0 and self._trainer.island.rank == 0
 
     @property
@@ -112,8 +117,8 @@ class Shard:
     def shard_of(self, data: Any, consecutive: Optional[bool] = None) -> Any:
         """Returns this shard's part of the data.
 
-        The shards together have each row once if the data have the same order in all of them. So a
-        stream that shuffles itself needs the same seed in all shards.
+        The shards together have each row once. While a stream is read, the global generators give
+        the same numbers in all shards. A generator of its own needs one seed for all.
 
         Call it after any filtering or packing, and before the loader. The ranks of a trainer get
         the same part, which their `DistributedSampler` splits. In an elastic job, all parts have
@@ -139,8 +144,8 @@ class Shard:
                 "because the shards of an elastic job need equally many"
             )
         own = _data.split(data, self.shard, self.num_shards, consecutive, self._is_elastic)
-        if isinstance(own, _data.Stream) and self._stream is None:
-            self._stream = own
+        if isinstance(own, _data.Stream):
+            self._streams.append(own)
         return own
 
     def record(self, **metrics: Any) -> None:
@@ -164,10 +169,23 @@ class Shard:
             self._adopt_state(self._rounds)
         if state := self._rounds.journal.state:
             self._target = _parts.to_values(state[self._of_rank("place")])
-        atexit.register(self._check_end, os.getpid())
-        if self._trainer.backend.info.seed:
-            self._warn_once("only job.rounds() uses --seed: pass the seed to your script instead")
+        if self._rounds.round == 0:
+            self._other_steps = OtherSteps(self._rounds.weights.tensors)
+        _data.end_workers_with_each_pass()
+        self._failures = Failures()
+        atexit.register(self._end_script, os.getpid())
         self._compare_first_data()
+
+    def _seed_streams(self, *place: int) -> None:
+        """Call it before each pass, with numbers that name it in all shards and processes."""
+        for stream in self._streams:
+            stream.seed = shard_seed(self._trainer.backend.info.seed, _adoption.checksum(place), 0)
+
+    def _check_seed(self, own: int, cure: str) -> None:
+        """A framework seeds its samplers itself, so the job's seed can't reach them."""
+        seed = self._trainer.backend.info.seed
+        if seed not in (0, own) and self._target is None:
+            self._refuse(f"--seed {seed} would have no effect: remove it, or {cure}")
 
     def _adopt_state(self, rounds: Rounds) -> None:
         """Turns the state of a donor into one of this shard."""
@@ -177,17 +195,14 @@ class Shard:
         if own is None or not donor:
             return
         place = self._of_rank("place")
-        values = self._of_rank("values")
         own_values = None
         if own:
-            own_values = _adoption.without_tensors_of_training(_parts.to_values(own[values]))
+            own_values = _adoption.without_tensors_of_training(self._values_of(own))
             if own_values["round"] == rounds.round and rounds.is_same_script:
                 rounds.journal.state = own
                 return
         island = self._trainer.island
-        adoption = Adoption(
-            self.shard, island, self._declared, _parts.to_values(donor[values]), own_values
-        )
+        adoption = Adoption(self.shard, island, self._declared, self._values_of(donor), own_values)
         new_place = _parts.to_values(donor[place])
         self._adopt_place(adoption, new_place, _parts.to_values(own[place]) if own else {})
         rounds.journal.state = {
@@ -238,8 +253,9 @@ class Shard:
         self._merge()
         is_first_round = self._rounds is not None and self._rounds.round == 0
         # At other syncs, the shards may be in different passes.
-        stream = self._stream if is_first_round or kind is Kind.EPOCH else None
-        first_row = stream.first_row() if stream else None
+        compares_rows = self._streams and (is_first_round or kind is Kind.EPOCH)
+        first_row = self._streams[0].first_row() if compares_rows else None
+        self._check_trains_own_model()
         own = Message(kind, self._updates, first_row=first_row, **fields)
         if self._is_elastic:
             span = span or BatchSpan("", self._synced_position, self._updates)
@@ -248,6 +264,17 @@ class Shard:
         messages = self._exchange(own, span if self._is_elastic else None)
         self._updates = 0
         return messages
+
+    def _check_trains_own_model(self) -> None:
+        if self._rounds is None or self._other_steps is None or not self._updates:
+            return
+        has_other_steps = any(self._trainer.island.gather(self._other_steps.stop()))
+        self._other_steps = None
+        if has_other_steps and self._rounds.has_weights_of_job():
+            self._refuse(
+                "an optimizer trains other tensors, and the model hasn't changed: "
+                "train the model that you have passed to raftgrid, and no copy of it"
+            )
 
     @property
     def _has_own_model(self) -> bool:
@@ -264,16 +291,6 @@ class Shard:
             self._awaits_merge = False
             with self._refusals():
                 self._note_result(self._rounds.merge(has_updates=self._updates > 0))
-
-    def _check_loader(self, loader: Any) -> None:
-        """The generators of a loader's workers are in other processes. Those that end with each
-        pass get their seeds from this one."""
-        if getattr(_generators.unwrapped(loader), "persistent_workers", False):
-            self._warn_once(
-                "a restart can't restore the random numbers of persistent workers: "
-                "write persistent_workers=False if the data set or collate_fn draws any, "
-                "and for the validation of a plain loop"
-            )
 
     def _warn_once(self, text: str) -> None:
         if self._is_in_job and self._trainer.island.rank == 0 and text not in self._warnings:
@@ -307,8 +324,11 @@ class Shard:
 
     def _note_result(self, messages: Optional[List[Message]]) -> None:
         assert self._rounds is not None
-        for warning in _messages.warnings(messages) if messages else ():
-            self._warn_once(warning)
+        if messages and _messages.have_same_batches(messages):
+            self._warn_once(
+                "several shards train on the same batches, so they are no faster than one: "
+                "use run.shard_of(dataset), or add run.shard to the seed of the data"
+            )
         if messages is None:
             self._has_ended = True
             _log.warning(
@@ -365,13 +385,21 @@ class Shard:
         return state
 
     def _parts_of_ranks(self, place: Dict[str, Any], values: Dict[str, Any]) -> Parts:
+        values, large = _large_tensors.take_out(values, self._declared.optimizer_names)
         with self._refusals():
             own = {
                 self._of_rank("place"): _parts.of_values(place),
                 self._of_rank("values"): _parts.of_values(values),
+                self._of_rank("large tensors"): _parts.of_values(large),
             }
         of_ranks = self._trainer.island.gather(own)
         return {name: part for each in of_ranks for name, part in each.items()}
+
+    def _values_of(self, state: Parts) -> Dict[str, Any]:
+        values: Dict[str, Any] = _parts.to_values(state[self._of_rank("values")])
+        if large := state.get(self._of_rank("large tensors")):
+            _large_tensors.put_back(values, _parts.to_values(large, on_host=True))
+        return values
 
     def _keep(self, state: Parts) -> None:
         assert self._rounds is not None
@@ -389,7 +417,7 @@ class Shard:
         the code before the loop draws the same numbers in each process."""
         assert self._rounds is not None
         self._restore_outputs()
-        values = _parts.to_values(self._rounds.journal.state[self._of_rank("values")])
+        values = self._values_of(self._rounds.journal.state)
         self._rounds.load_model()
         self._rounds.weights.load_state_dict(values["weights"])
         self._declared.load_state_dict(values["declared"])
@@ -451,47 +479,49 @@ class Shard:
     def _of_rank(self, name: str) -> str:
         return f"{name} of rank {self._trainer.island.rank}"
 
-    def _check_end(self, pid: int) -> None:
+    def _end_script(self, pid: int) -> None:
         """The end of a script completes its job. That must not happen by mistake."""
         assert self._rounds is not None
-        backend = self._trainer.backend
-        has_crashed = hasattr(sys, "last_value")
         if pid != os.getpid():
             return
         self._rounds.await_final()
-        if has_crashed or backend.should_stop():
+        if self._is_ending_badly():
             return
         if error := self._rounds.await_push():
             self._report(f"its last sync has failed: {error}")
             return
-        if self._target is not None or self._rounds.is_replay:
-            backend.report_refusal(
-                f"after a restart, the script of shard {self.shard} ended before it had reached "
-                "the job's round: loop over run.epochs, and remove the script's own resume"
-            )
-            return
-        if self._updates and not self._has_ended:
-            self._warn_once(
-                f"the job's model lacks the last {self._updates} updates of shard {self.shard}: "
-                "call run.sync() after a break"
-            )
-        elif self._awaits_merge:
-            self._warn_once(
-                "the loop has ended within the delay, so the script had only this shard's model: "
-                "call run.sync() after a break"
-            )
-        if self.shard > 0:
-            self._name_own_outputs()
+        try:
+            with contextlib.suppress(ScriptRefused, SystemExit):  # the job knows these
+                self._finish_training()
+        except Exception as error:
+            self._report(f"its last sync has failed: {error}")
 
-    def _name_own_outputs(self) -> None:
-        info = self._trainer.backend.info
-        for name in info.outputs:
-            output = self._outputs[name]
-            if output.root.is_dir() and output.has_changed():
-                self._warn_once(
-                    f"the job's output {name} has only the files of the main shard; those of "
-                    f"shard {self.shard} are outputs of the task {info.task_id}"
+    def _finish_training(self) -> None:
+        assert self._rounds is not None
+        if self._target is None and self._lacks_last_sync and not self._has_ended:
+            if not self._trainer.island.is_connected():
+                self._refuse(
+                    "the job's model lacks the last updates, and the ranks have parted: "
+                    "call run.sync() after a break, before destroy_process_group"
                 )
+            self._make_last_sync()
+        if self._target is not None or self._rounds.is_replay:
+            self._refuse(
+                "after a restart, it ended before it had reached the job's round: "
+                "loop over run.epochs, and remove the script's own resume"
+            )
+
+    @property
+    def _lacks_last_sync(self) -> bool:
+        return self._has_own_model
+
+    def _make_last_sync(self) -> None:
+        self._average(Kind.EVALUATION)
+
+    def _is_ending_badly(self) -> bool:
+        """The next process would go on from here, so this one must not end a round."""
+        assert self._failures is not None
+        return self._failures.is_failing() or self._trainer.backend.should_stop()
 
     def _refuse(self, reason: str) -> NoReturn:
         self._report(reason)

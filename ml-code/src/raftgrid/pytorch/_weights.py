@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Dict, Mapping, NamedTuple, Optional
+from typing import Any, Dict, List, Mapping, NamedTuple, Optional
 
 import numpy as np
 import torch
@@ -77,6 +77,23 @@ class Weights:
         for tensor, copy in zip(tensors, copies):
             own = copy.to(tensor.device)
             tensor.copy_(_midpoint(own, tensor) if tensor.is_floating_point() else own)
+
+    def equals(self, model: Params) -> bool:
+        """Only rank 0 gets the right answer."""
+        torch_module.reshard(self._module)
+        own = torch_module.values(self._module, model, self._frozen)
+        loaded = {**model, **torch_module.as_loaded(self._module, model)}
+        parameters = self._parameters()
+        return all(
+            name in own and np.array_equal(own[name], array)
+            for name, array in loaded.items()
+            if name in parameters
+        )
+
+    def tensors(self) -> List[torch.Tensor]:
+        """Returns all that a new model can change."""
+        torch_module.reshard(self._module)
+        return list(self._tensors().values())
 
     def unchanged(self) -> Contribution:
         return Contribution(RawGradient.unchanged(self._names))

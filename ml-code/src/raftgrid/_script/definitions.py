@@ -1,0 +1,107 @@
+"""What a file defines and declares, whatever the order of its statements."""
+
+from __future__ import annotations
+
+import ast
+from typing import Dict, Optional, Set
+
+from . import syntax
+
+_DECLARING = ("Run", "declare")
+
+
+class Definitions:
+    def __init__(self, tree: ast.Module) -> None:
+        nodes = list(ast.walk(tree))
+        self.classes = {it.name: it for it in nodes if isinstance(it, ast.ClassDef)}
+        methods = {each for it in self.classes.values() for each in it.body}
+        functions = [it for it in nodes if isinstance(it, ast.FunctionDef)]
+        self.all_functions = functions
+        self._functions = {it.name: it for it in functions if it not in methods}
+        self._methods = {f"self.{it.name}": it for it in functions if it in methods}
+        self.restored: Set[str] = set()
+        """Variables that a new process gets back, or makes again when it needs them."""
+        self.shared_with_state: Set[str] = set()
+        """`run.state` has the same objects, so a restore fills them."""
+        self._loops: Dict[str, ast.expr] = {}
+        """Variables such as a progress bar around `run.batches`."""
+        self._has_loop: Dict[ast.AST, bool] = {}
+        for node in nodes:
+            self._note(node)
+
+    def _note(self, node: ast.AST) -> None:
+        if isinstance(node, ast.Call) and syntax.last_name(node) in _DECLARING:
+            self.restored.update(syntax.paths(node))
+        elif isinstance(node, ast.Call) and syntax.reads_state(node.func):
+            if syntax.last_name(node) in ("update", "setdefault"):
+                self.shared_with_state.update(syntax.paths(node))
+        elif isinstance(node, ast.Assign):
+            self._note_assignment(node)
+        elif isinstance(node, ast.withitem) and node.optional_vars is not None:
+            self._note_loop(node.optional_vars, node.context_expr)
+        elif isinstance(node, ast.If) and (cache := _cache(node.test)):
+            self.restored.add(cache)
+
+    def _note_assignment(self, node: ast.Assign) -> None:
+        names = {name for target in node.targets for name in syntax.paths(target)}
+        if syntax.reads_state(node.value):
+            self.restored.update(names)
+        if any(map(syntax.reads_state, node.targets)):
+            self.shared_with_state.update(names, filter(None, [syntax.path(node.value)]))
+        self._note_loop(node.targets[0], node.value)
+
+    def _note_loop(self, target: ast.expr, value: ast.expr) -> None:
+        if syntax.calls(value, *syntax.LOOPS) and (name := syntax.path(target)):
+            self._loops[name] = value
+
+    def function(self, call: ast.Call) -> Optional[ast.FunctionDef]:
+        callee = syntax.callee(call)
+        return self._functions.get(callee) or self._methods.get(callee)
+
+    def loop_method(self, loop: ast.stmt) -> Optional[str]:
+        """Returns the one of `syntax.LOOPS` whose items a loop takes."""
+        if not isinstance(loop, ast.For):
+            return None
+        sources = [loop.iter, *filter(None, map(self._loops.get, syntax.paths(loop.iter)))]
+        found = (name for name in syntax.LOOPS for it in sources if syntax.calls(it, name))
+        return next(found, None)
+
+    def has_loop(self, node: ast.AST) -> bool:
+        """Returns whether the node runs a loop of ours, perhaps in a function."""
+        if node not in self._has_loop:
+            self._has_loop[node] = False  # it may call itself
+            inner = list(ast.walk(node))
+            called = [self.function(it) for it in inner if isinstance(it, ast.Call)]
+            has_own = any(self.loop_method(it) for it in inner if isinstance(it, ast.For))
+            self._has_loop[node] = has_own or any(map(self.has_loop, filter(None, called)))
+        return self._has_loop[node]
+
+
+def _cache(test: ast.expr) -> Optional[str]:
+    """Returns the variable of `if x is None`, or of `if key not in x`."""
+    if not isinstance(test, ast.Compare):
+        return None
+    if isinstance(test.ops[0], ast.NotIn):
+        return syntax.path(test.comparators[0])
+    return syntax.path(test.left) if isinstance(test.ops[0], ast.Is) else None
+
+
+def changes_itself(definition: ast.ClassDef, method: str) -> bool:
+    """Returns whether a method assigns an attribute of its object."""
+    bodies = [it for it in definition.body if getattr(it, "name", "") == method]
+    stores = [it for body in bodies for it in ast.walk(body) if _is_stored(it)]
+    return any((syntax.path(it) or "").startswith("self.") for it in stores)
+
+
+def _is_stored(node: ast.AST) -> bool:
+    return isinstance(getattr(node, "ctx", None), ast.Store)
+
+
+def local_names(function: ast.FunctionDef) -> Set[str]:
+    nodes = list(ast.walk(function))
+    stored = {it.id for it in nodes if isinstance(it, ast.Name) and _is_stored(it)}
+    parameters = {it.arg for it in nodes if isinstance(it, ast.arg)}
+    outer = {
+        name for it in nodes if isinstance(it, (ast.Global, ast.Nonlocal)) for name in it.names
+    }
+    return (stored | parameters) - outer - {"self"}
