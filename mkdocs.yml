@@ -162,6 +162,7 @@ nav:
       - internals/raft-driver.md
       - internals/storage-format.md
       - internals/simulation.md
+      - internals/checkpoint-model.md
       - internals/fault-injection.md
       - internals/run-the-campaigns.md
       - internals/campaigns.md
