@@ -94,6 +94,15 @@ mod tests {
     }
 
     #[test]
+    fn a_job_can_say_that_its_saves_are_not_stored() {
+        let mut command = Command::new();
+        command.mut_update_checkpoints().mut_update().set_warning("no space".to_owned());
+        assert_eq!(DiskSpace::default().check_commands(&[command.clone()], true), Ok(()));
+        command.mut_update_checkpoints().mut_update().mut_commit();
+        assert!(DiskSpace::default().check_commands(&[command], true).is_err());
+    }
+
+    #[test]
     fn gradients_and_models_are_new_data() {
         let gradient = Command_oneof_kind::commit_gradient(CommitGradient::new());
         for kind in [gradient, Command_oneof_kind::commit_model(CommitModel::new())] {
