@@ -19,6 +19,7 @@ from ._trainer.assignment import Assignment
 from ._trainer.assignments import assignments
 from ._trainer.backend import Backend, JobInfo, Outcome, PushResult
 from ._trainer.folder_backend import FolderBackend
+from ._trainer.loaders import end_workers_with_each_pass
 from ._trainer.local_backend import LocalBackend
 from ._trainer.replay_backend import ReplayBackend
 from ._trainer.reports import result_json
@@ -257,6 +258,7 @@ class Job:
                     continue
                 step = Step(assignment)
                 self._assignment = assignment
+                end_workers_with_each_pass()
                 seed_generators(new_secret() if self.is_private else step.seed)
                 yield step
                 if (

@@ -44,6 +44,16 @@ class Loop:
         _adoption.note_changes(self.baseline, self.declared)
         return self
 
+    def evaluate(self, **changes):
+        before = _adoption.checksums(self.declared)
+        self.state.update(changes)
+        self.baseline = _adoption.baseline(0, self.declared, before, self.baseline)
+        return self
+
+    def log(self, loss):
+        self.state["log"] = {**self.state["log"], "loss": loss}
+        return self.step(1)
+
     def values(self):
         declared = self.declared.state_dict()
         values = {"round": 1, "baseline": self.baseline, "declared": declared, "generators": {}}
@@ -63,9 +73,30 @@ def test_a_slow_shard_takes_the_numbers_that_are_back_at_their_start():
 def test_a_shard_returns_with_the_values_that_are_back_at_their_start():
     own = Loop(best=0.9).step(2)
     donor = Loop(best=0.0).step(2).step(PERIOD - 2)
-    adoption = _adoption.Adoption(0, ONE_RANK, own.declared, donor.values(), own.values())
-    items = adoption.values()["declared"]["values"]["items"]
+    items = adoption(own, donor).values()["declared"]["values"]["items"]
     assert items == {"phase": 0, "offset": PERIOD, "best": 0.9}
+
+
+def adoption(own, donor):
+    return _adoption.Adoption(0, ONE_RANK, own.declared, donor.values(), own.values())
+
+
+def test_a_value_of_both_the_batches_and_the_main_shards_evaluation_is_refused():
+    # The second evaluation finds no better model.
+    main = Loop(log={}).evaluate(log={"best": 0.9}).log(2.0).evaluate()
+    donor = Loop(log={}).evaluate().log(2.0).evaluate().log(1.0)
+    with pytest.raises(ScriptRefused, match=r"batches change run.state\['log'\]"):
+        adoption(main, donor).check()
+
+
+@pytest.mark.parametrize("changes", [{}, {"log": {}}, {"log": {"best": 0.9}}])
+def test_a_value_that_evaluations_treat_alike_in_all_shards_comes_from_the_donor(changes):
+    main = Loop(log={}, best=0).log(2.0).evaluate(best=0.9, **changes)
+    donor = Loop(log={}, best=0).log(3.0).evaluate(**changes).log(1.0)
+    returned = adoption(main, donor)
+    returned.check()
+    assert returned.kept_names() == ["best"]
+    assert returned.values()["declared"]["values"]["items"] == {**donor.state, "best": 0.9}
 
 
 def test_a_counter_that_begins_elsewhere_in_each_shard_is_refused():

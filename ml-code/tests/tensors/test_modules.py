@@ -184,6 +184,24 @@ def plain(module):
     }
 
 
+def test_the_numbers_of_persistent_workers_depend_only_on_the_step(torch):
+    def loader():
+        options = {"num_workers": 1, "persistent_workers": True, "multiprocessing_context": "fork"}
+        return torch.utils.data.DataLoader([0], collate_fn=lambda _: torch.rand(()), **options)
+
+    module = network(torch)
+    kept = loader()
+    job = raftgrid.init(rounds=2, num_shards=1)
+    job.init_model(module, raftgrid.Adam(0.01))
+    for step in job.rounds():
+        step.load(module)
+        numbers = list(kept)
+        raftgrid.seeds.seed_generators(step.seed)
+        assert list(loader()) == numbers, "a new process gets other numbers"
+        module(rows(torch, step)).square().mean().backward()
+        assert step.push(module).ok
+
+
 def test_the_model_has_the_weighted_mean_of_the_buffers(torch):
     module = network(torch)
     weights = [6, 18]

@@ -1,24 +1,35 @@
 """Makes the state with which a shard returns to an elastic job (decision 0087).
 
-It has the position, the optimizers and the schedulers of a donor. The shard keeps its order of the
-data, its files, and the values that only evaluations change. It gets new random numbers.
+The shard gets the position and the optimizers of a donor. It keeps its order of the data and its
+files, and gets new random numbers. Each declared value has one source:
+
+* the donor, if batches change it;
+* else the shard itself, unless it has missed an evaluation.
+
+A script is refused if batches change a value in which an evaluation has left something that only
+this shard knows. Neither source would be right. Numbers always follow the rule, as after a skip.
 """
 
 from __future__ import annotations
 
+import numbers
 import zlib
-from typing import Any, Dict, Mapping, Optional
+from typing import Any, Dict, List, Mapping, Optional
 
 import numpy as np
 import torch
 
 from .._tensors import torch_module
 from .._trainer.island import Island
+from ..errors import ScriptRefused
 from ._declared import Declared
 from ._generators import LOADERS, States
 
 Values = Dict[str, Any]
 """The part `values` of a rank's state."""
+Checksums = Dict[str, Dict[Any, int]]
+"""By kind of value, and by name."""
+_KINDS = ("items", "objects")
 _CHANGED = None
 """Replaces the checksum in a baseline when a batch has changed the value."""
 
@@ -39,12 +50,39 @@ def checksum(value: Any) -> int:
     return zlib.crc32(repr(value).encode())
 
 
-def baseline(round: int, declared: Declared) -> Dict[str, Any]:
-    """Describes the first state after an evaluation. It shows later what the batches change."""
+def checksums(declared: Declared) -> Checksums:
     return {
-        "round": round,
         "items": {key: checksum(each) for key, each in declared.values.items.items()},
         "objects": {key: checksum(each.state_dict()) for key, each in declared.schedulers.items()},
+    }
+
+
+def baseline(
+    round: int,
+    declared: Declared,
+    before: Optional[Checksums] = None,
+    earlier: Optional[Mapping[str, Any]] = None,
+) -> Dict[str, Any]:
+    """Describes the first state after an evaluation. It shows later what the batches change.
+
+    before: from the sync before that evaluation.
+    earlier: the baseline of the evaluation before.
+    """
+    now = checksums(declared)
+    known = (earlier or {}).get("evaluated", {})
+    evaluated = {
+        kind: [
+            key
+            for key, each in now[kind].items()
+            if key in known.get(kind, ()) or (before and before[kind].get(key) != each)
+        ]
+        for kind in _KINDS
+    }
+    return {
+        "round": round,
+        **{kind: dict(now[kind]) for kind in _KINDS},
+        "after evaluation": now,
+        "evaluated": evaluated,
         "first generators": _first_generators(declared),
     }
 
@@ -95,15 +133,48 @@ class Adoption:
         }
         """Ranks that draw the same numbers in the donor do so here too."""
 
+    def check(self) -> None:
+        """Raises ScriptRefused if a value has no right source."""
+        if self._own is None or self.has_missed_evaluation:
+            return
+        own = self._own["baseline"]
+        donor = self._donor["baseline"]
+        for kind, values in _by_kind(self._donor).items():
+            for key in own.get("evaluated", {}).get(kind, ()):
+                of_donor = donor.get("after evaluation", {}).get(kind, {}).get(key)
+                is_common = own["after evaluation"][kind][key] == of_donor
+                is_number = isinstance(values.get(key), numbers.Number)
+                if self._is_from_donor(kind, key) and not is_common and not is_number:
+                    name = f"run.state[{key!r}]" if kind == "items" else f"`{key}`"
+                    raise ScriptRefused(
+                        f"batches change {name}, and evaluations change it differently in each "
+                        "shard, so a shard that returns can't get it right: split it into a value "
+                        "for the batches and one for the evaluations"
+                    )
+
+    def kept_names(self) -> List[str]:
+        """Names the values that the shard doesn't get from the donor. Call it before `values`."""
+        if self._own is None or self.has_missed_evaluation:
+            return []
+        own = _by_kind(self._own)
+        keys = [key for kind in _KINDS for key in own[kind] if not self._is_from_donor(kind, key)]
+        return [str(key) for key in keys if key != LOADERS]
+
+    def _is_from_donor(self, kind: str, key: Any) -> bool:
+        """Whether the donor's batches have changed a value since the last evaluation."""
+        values = _by_kind(self._donor)[kind]
+        return key in values and checksum(values[key]) != self._donor["baseline"][kind].get(key)
+
     def values(self) -> Values:
         donor = self._donor
         objects = donor["declared"]["objects"]
         objects[LOADERS] = self._own["declared"]["objects"].get(LOADERS, {}) if self._own else {}
         if self._own is not None and not self.has_missed_evaluation:
+            for kind, values in _by_kind(self._own).items():
+                kept = {key: it for key, it in values.items() if not self._is_from_donor(kind, key)}
+                _by_kind(donor)[kind].update(kept)
             own = self._own["declared"]
             items = donor["declared"]["values"]["items"]
-            _keep_unchanged(own["values"]["items"], items, donor["baseline"]["items"])
-            _keep_unchanged(own["objects"], objects, donor["baseline"]["objects"])
             donor["declared"]["values"]["made again"] += [
                 key for key in own["values"]["made again"] if key in items
             ]
@@ -137,13 +208,11 @@ def _first_generators(declared: Declared) -> Dict[str, int]:
 
 def _with_changes_of(donor: Mapping[str, Any], own: Dict[str, Any]) -> Dict[str, Any]:
     """Returns a shard's own baseline, in which it has noted the changes that it has missed."""
-    for kind in "items", "objects":
+    for kind in _KINDS:
         own[kind].update({key: each for key, each in donor[kind].items() if each is _CHANGED})
     return own
 
 
-def _keep_unchanged(own: Mapping[Any, Any], donor: Dict[Any, Any], base: Mapping[Any, int]) -> None:
-    """A three-way merge into `donor`. Only the main shard may know the best accuracy so far."""
-    for key, value in own.items():
-        if key not in donor or checksum(donor[key]) == base.get(key):
-            donor[key] = value
+def _by_kind(values: Values) -> Dict[str, Dict[Any, Any]]:
+    declared = values["declared"]
+    return {"items": declared["values"]["items"], "objects": declared["objects"]}

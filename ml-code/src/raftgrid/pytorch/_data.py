@@ -151,13 +151,6 @@ def arrange_for(loader: Any) -> None:
     loader.dataset.arrange(is_read_in_order=isinstance(sampler, SequentialSampler))
 
 
-def end_workers_with_each_pass() -> None:
-    """Turns `persistent_workers` off in all loaders of this process, also in those of evaluations.
-    No state has the generators of such workers. New ones get their seeds from this process."""
-    never = property(lambda _loader: False, lambda _loader, _value: None)
-    setattr(DataLoader, "persistent_workers", never)  # noqa: B010
-
-
 def fingerprint(data: Any) -> List[float]:
     """Returns the length of a data set, and a checksum of some rows. A stream has neither, and rows
     that change from one reading to the next have no checksum."""

@@ -12,6 +12,7 @@ from typing import Any, Dict, Iterator, List, Mapping, NoReturn, Optional, Seque
 import torch
 
 from .._trainer.backend import BatchSpan
+from .._trainer.loaders import end_workers_with_each_pass
 from .._trainer.replay_backend import ReplayBackend
 from .._trainer.replay_viewer import VIEWER
 from .._trainer.reports import metrics_json
@@ -57,6 +58,8 @@ class Shard:
         """In an elastic job: see `Message.position`."""
         self._baseline: Optional[Dict[str, Any]] = None
         """In an elastic job: see `_adoption.baseline`."""
+        self._before_evaluation: Optional[_adoption.Checksums] = None
+        """In an elastic job, until the next baseline."""
         self._awaits_merge = False
         """The model of the last sync is still on its way, because of the delay."""
         self._has_ended = False
@@ -171,7 +174,7 @@ class Shard:
             self._target = _parts.to_values(state[self._of_rank("place")])
         if self._rounds.round == 0:
             self._other_steps = OtherSteps(self._rounds.weights.tensors)
-        _data.end_workers_with_each_pass()
+        end_workers_with_each_pass()
         self._failures = Failures()
         atexit.register(self._end_script, os.getpid())
         self._compare_first_data()
@@ -203,6 +206,13 @@ class Shard:
                 return
         island = self._trainer.island
         adoption = Adoption(self.shard, island, self._declared, self._values_of(donor), own_values)
+        if rounds.is_same_script:
+            adoption.check()
+        _log.warning(
+            "raftgrid: shard %d returns with the state of another shard; of its own, it keeps %s",
+            self.shard,
+            ", ".join([*adoption.kept_names(), "its files and its order of the data"]),
+        )
         new_place = _parts.to_values(donor[place])
         self._adopt_place(adoption, new_place, _parts.to_values(own[place]) if own else {})
         rounds.journal.state = {
@@ -306,6 +316,8 @@ class Shard:
             if own.updates:  # the rest of a batch that has called `sync`
                 self._rounds.load_model()
             return [own]
+        if self._is_elastic and own.kind is not Kind.STEPS and self._before_evaluation is None:
+            self._before_evaluation = _adoption.checksums(self._declared)
         report = Report(self._take_metrics(), span, self._averaging.delay)
         sent = own._replace(data=self._fingerprint or ())
         with self._refusals():
@@ -364,7 +376,10 @@ class Shard:
         with self._refusals():
             declared = self._declared.state_dict()
         if self._rounds.follows_evaluation:
-            self._baseline = _adoption.baseline(self._rounds.round, self._declared)
+            self._baseline = _adoption.baseline(
+                self._rounds.round, self._declared, self._before_evaluation, self._baseline
+            )
+            self._before_evaluation = None
         elif self._baseline is not None:
             _adoption.note_changes(self._baseline, self._declared)
         values = {
