@@ -150,6 +150,40 @@ fn a_damaged_snapshot_is_skipped_until_none_is_left() {
 }
 
 #[test]
+fn a_step_continues_from_its_snapshot_only_until_it_has_completed_with_other_code() {
+    let mut world = World::with_nodes();
+    world.raise_version();
+    let mut step =
+        DagTask { name: "fit".into(), field_type: "command".into(), ..Default::default() };
+    step.mut_spec().mut_checkpoints().path = "out".into();
+    let dag = vec![step].into();
+    let spec = JobSpec { name: "pipe".into(), field_type: "dag".into(), dag, ..Default::default() };
+    world.ok(submit_job(spec));
+    let mut restored_versions = Vec::new();
+    for status in [TaskStatus::FAILED, TaskStatus::COMPLETED, TaskStatus::COMPLETED] {
+        let epoch = world.assign("pipe/fit", "node-a");
+        restored_versions.push(restored(&mut world, "pipe/fit", epoch));
+        let content = format!("content-{}", world.index);
+        let name = chunk_name("pipe/fit", &content);
+        let commit = SnapshotCommit {
+            manifest_artifact: world.store_as("", CHUNK_KIND, &name, &content),
+            has_new_checkpoint: true,
+            ..SnapshotCommit::default()
+        };
+        world.ok(update("pipe/fit", epoch, Update::commit(commit)));
+        world.ok(report("pipe/fit", epoch, status, |it| {
+            it.exit_code = 65 * i32::from(status == TaskStatus::FAILED);
+        }));
+        let mut resume = ResumeJob { job_id: "pipe".into(), ..ResumeJob::default() };
+        let bundle = world.store_as("", "bundle", "", &format!("code of {content}"));
+        resume.mut_changes().mut_task().bundle_artifact = bundle.to_string();
+        world.ok(Kind::resume_job(resume));
+        world.check();
+    }
+    assert_eq!(restored_versions, [0, 1, 0]);
+}
+
+#[test]
 fn a_loss_completes_a_job_only_if_its_final_snapshot_is_stored() {
     for (is_final, phase) in [(true, JobPhase::JOB_COMPLETED), (false, JobPhase::JOB_PAUSED)] {
         let mut gang = Gang::start();

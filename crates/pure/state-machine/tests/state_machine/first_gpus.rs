@@ -37,6 +37,22 @@ fn a_task_gets_gpus_that_come_later_are_broken_or_are_gone() {
 }
 
 #[test]
+fn a_resumed_trainer_keeps_the_gpu_that_its_job_did_not_ask_for() {
+    let mut world = World::with_nodes();
+    world.raise_version();
+    let mut spec = train_spec("digits");
+    spec.mut_task().gpus_if_any = 1;
+    spec.mut_train().trainers = 1;
+    world.ok(submit_job(spec));
+    register(&mut world, |node| node.mut_capacity().gpus = 8);
+    let trainer = trainer("digits", 0);
+    let epoch = world.assign(&trainer, "rented");
+    world.ok(report(&trainer, epoch, TaskStatus::COMPLETED, |_| ()));
+    world.ok(Kind::resume_job(ResumeJob { job_id: "digits".into(), ..ResumeJob::default() }));
+    assert_eq!((world.task(&trainer).status, gpus(&world, &trainer)), (TaskStatus::PENDING, 1));
+}
+
+#[test]
 fn an_upgraded_cluster_counts_the_gpus_that_it_has() {
     let mut world = World::with_nodes();
     register(&mut world, |node| node.mut_capacity().gpus = 8);

@@ -399,6 +399,36 @@ fn a_lost_machine_after_the_last_round_matters_only_until_a_script_has_ended() {
 }
 
 #[test]
+fn a_user_can_complete_a_job_without_a_script_that_hangs() {
+    let (mut world, epochs) = after_last_round();
+    let stop =
+        || Command_oneof_kind::stop_job(StopJob { job_id: "digits".into(), ..Default::default() });
+    world.run(stop());
+    world.ok(report("digits/trainer-1", epochs[1], TaskStatus::COMPLETED, |_| ()));
+    assert_eq!(world.job("digits").phase, JobPhase::JOB_STORING);
+    world.ok(stop());
+    assert_eq!(world.task("digits/trainer-0").phase, Phase::PHASE_STOPPING);
+    world.ok(expire("digits/trainer-0", epochs[0]));
+    assert_eq!(world.job("digits").phase, JobPhase::JOB_COMPLETED);
+    world.check();
+}
+
+#[test]
+fn a_job_that_is_cancelled_after_its_last_round_can_run_its_scripts_again() {
+    let (mut world, epochs) = after_last_round();
+    let cancel = CancelJob { job_id: "digits".into(), ..CancelJob::default() };
+    world.ok(Command_oneof_kind::cancel_job(cancel));
+    for (index, epoch) in (0..).zip(epochs) {
+        world.ok(expire(&trainer("digits", index), epoch));
+    }
+    let resume = ResumeJob { job_id: "digits".into(), ..ResumeJob::default() };
+    world.ok(Command_oneof_kind::resume_job(resume));
+    world.end("digits/trainer-0", TaskStatus::COMPLETED);
+    assert_eq!(world.job("digits").phase, JobPhase::JOB_COMPLETED);
+    world.check();
+}
+
+#[test]
 fn before_version_3_a_failure_after_the_last_round_is_only_recorded() {
     let mut world = World::with_nodes();
     let epochs = world.training("digits", |_| ());

@@ -15,6 +15,8 @@ type Files = BTreeMap<PathBuf, Vec<u8>>;
 
 /// With these, a script can run any module.
 const DYNAMIC_IMPORTS: [&str; 4] = ["import_module", "__import__", "runpy", "hydra"];
+/// With these, a script can read any file of data.
+const LISTINGS: [&str; 7] = ["glob", "rglob", "iglob", "listdir", "scandir", "iterdir", "walk"];
 /// Files that may name others.
 const TEXTS: [&str; 7] = ["py", "sh", "yaml", "yml", "json", "cfg", "ini"];
 
@@ -94,14 +96,16 @@ fn affected(old: &Files, new: &Files, commands: &[String]) -> Vec<bool> {
     changed.retain(|path| old.get(*path) != new.get(*path));
     let is_for_all = |path: &&Path| !is_inert(path) && used.iter().all(|it| !it.contains(path));
     let affects_all = changed.iter().any(is_for_all);
-    used.iter().map(|own| affects_all || !own.is_disjoint(&changed)).collect()
+    // A program such as `make` finds its files by itself.
+    let has_change = changed.iter().any(|path| !is_inert(path));
+    let reaches_change =
+        |own: &BTreeSet<_>| if own.is_empty() { has_change } else { !own.is_disjoint(&changed) };
+    used.iter().map(|own| affects_all || reaches_change(own)).collect()
 }
 
 fn used_files<'a>(command: &str, all: &BTreeSet<&'a Path>, files: &Files) -> BTreeSet<&'a Path> {
     let mut used = BTreeSet::new();
-    // `python -m package.module` is like an import.
-    let module = command.split_once(r#""-m","#).and_then(|(_, rest)| rest.split(',').next());
-    let mut texts = vec![format!("{command}\nimport {}", module.unwrap_or_default())];
+    let mut texts = vec![command.to_owned()];
     while let Some(text) = texts.pop() {
         let mentions = Mentions::of(&text);
         for path in all.iter().filter(|path| mentions.have(path)) {
@@ -120,6 +124,7 @@ struct Mentions<'a> {
     /// The parts of the names in import statements.
     modules: BTreeSet<&'a str>,
     imports_any: bool,
+    lists_files: bool,
 }
 
 impl<'a> Mentions<'a> {
@@ -128,10 +133,15 @@ impl<'a> Mentions<'a> {
             line.split(move |it: char| !it.is_alphanumeric() && !others.contains(it))
         };
         let imports = text.lines().filter(|line| words(line, "_").any(|word| word == "import"));
+        let names = Vec::from_iter(words(text, "_-.").filter(|word| !word.is_empty()));
+        // `python -m package.module` is like an import.
+        let started = names.windows(2).filter(|pair| pair[0] == "-m").map(|pair| pair[1]);
         Self {
-            names: words(text, "_-.").collect(),
-            modules: imports.flat_map(|line| words(line, "_")).collect(),
+            modules: imports.chain(started).flat_map(|line| words(line, "_")).collect(),
+            names: names.iter().copied().collect(),
             imports_any: DYNAMIC_IMPORTS.iter().any(|it| text.contains(it)),
+            lists_files: words(text, "_").any(|word| LISTINGS.contains(&word))
+                || text.contains("*."),
         }
     }
 
@@ -143,7 +153,7 @@ impl<'a> Mentions<'a> {
             path.file_name().and_then(|it| it.to_str()).is_some_and(|it| self.names.contains(it));
         match has_extension(path, &["py"]) {
             true => is_named || self.imports_any || parts.any(|it| self.modules.contains(it)),
-            false => is_named || parts.any(|it| self.names.contains(it)),
+            false => is_named || self.lists_files || parts.any(|it| self.names.contains(it)),
         }
     }
 }
@@ -155,6 +165,28 @@ fn has_extension(path: &Path, extensions: &[&str]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_step_is_affected_through_a_shell_a_listing_or_a_program_that_names_no_file() {
+        let old = Files::from_iter(
+            [
+                ("prepare.py", "import features"),
+                ("merge.py", "for path in Path().iterdir(): pass"),
+                ("train.py", "import features\nopen('labels.csv')"),
+                ("features.py", ""),
+                ("labels.csv", ""),
+            ]
+            .map(|(path, text)| (path.into(), text.into())),
+        );
+        let commands = ["sh -c 'python -m prepare'", "merge.py", "train.py", "make"];
+        for (path, expected) in
+            [("features.py", [true, false, true, true]), ("labels.csv", [false, true, true, true])]
+        {
+            let mut new = old.clone();
+            new.insert(path.into(), "# corrected".into());
+            assert_eq!(affected(&old, &new, &commands.map(str::to_owned)), expected, "{path}");
+        }
+    }
 
     #[test]
     fn a_change_affects_the_steps_that_reach_its_file_or_else_all() {

@@ -152,9 +152,21 @@ pub(crate) fn reason(client: &Client, answer: &GetJobResponse) -> Option<String>
         return task_reason(client, task.get_task_id());
     }
     if is_running(answer) {
-        return round_reason(client, answer);
+        return round_reason(client, answer).or_else(|| script_reason(answer));
     }
     task_reason(client, longest_waiting(answer)?.get_task_id())
+}
+
+/// A script that hangs looks like one that tests the model, so only the user can end it.
+fn script_reason(answer: &GetJobResponse) -> Option<String> {
+    let job = answer.get_job();
+    let with = |status| answer.get_tasks().iter().find(move |task| task.get_status() == status);
+    let running = with(TaskStatus::RUNNING).filter(|_| job.phase == JobPhase::JOB_STORING)?;
+    let advice = match with(TaskStatus::COMPLETED).filter(|_| !job.pins_shards) {
+        Some(_) => format!("; to go without it: gridctl job stop {}", job.job_id),
+        None => String::new(),
+    };
+    Some(format!("the model is final, and {} still runs its script{advice}", running.task_id))
 }
 
 /// A task that has had no node yet is more likely the cause than one that waits for its next
@@ -313,6 +325,19 @@ mod tests {
         assert_eq!(text([false, false, false]), "");
         assert_eq!(text([false, true, false]), "; the disk of replica 2 is almost full");
         assert!(text([false, true, true]).starts_with("; disks of the replicas are almost full"));
+    }
+
+    #[test]
+    fn a_job_names_the_script_that_it_waits_for() {
+        let mut answer = GetJobResponse::new();
+        answer.mut_job().job_id = "d".to_owned();
+        for (id, status) in [("d/0", TaskStatus::COMPLETED), ("d/1", TaskStatus::RUNNING)] {
+            answer.tasks.push(Task { task_id: id.to_owned(), status, ..Task::default() });
+        }
+        assert_eq!(script_reason(&answer), None);
+        answer.mut_job().phase = JobPhase::JOB_STORING;
+        let text = script_reason(&answer).expect("it waits");
+        assert!(text.contains("d/1 still runs") && text.ends_with("job stop d"), "{text}");
     }
 
     #[test]

@@ -180,7 +180,7 @@ pub(super) fn has_final_model(phase: JobPhase) -> bool {
     matches!(phase, JobPhase::JOB_STORING | JobPhase::JOB_COMPLETED)
 }
 
-fn stop_tasks(
+pub(super) fn stop_tasks(
     machine: &mut Machine<'_>,
     job_sequence: u64,
     reason: &str,

@@ -39,6 +39,13 @@ pub(crate) fn remove_job(machine: &mut Machine<'_>, command: &RemoveJob) -> Hand
 /// outputs stay, as `JOB/earlier/NAME`. The leader deletes the rest.
 pub(super) fn make_way(machine: &mut Machine<'_>, mut row: JobRow) -> Result<(), Fault> {
     check_may_remove(machine, &row)?;
+    for trainer in read::tasks_of_job(&machine.rows, row.sequence)? {
+        // Otherwise `remove_tasks` would never be done.
+        if dependents::are_unresolved(machine, trainer.sequence)? {
+            let id = &trainer.get_task().task_id;
+            return Err(precondition(format!("{id} has only just ended; try again in a moment")));
+        }
+    }
     let job = row.get_job().clone();
     let model = read::artifact(&machine.rows, parse_number(&job.model_artifact).unwrap_or(0))?;
     if let Some(model) = model.filter(|_| job.phase == JobPhase::JOB_COMPLETED) {

@@ -72,7 +72,8 @@ fn continue_job(machine: &mut Machine<'_>, mut row: JobRow, changes: &JobChanges
             program_changes::apply(machine, &mut row, old.get_spec())?;
         }
     }
-    let phase = if trains { phase_of_resumed_training(&row)? } else { JobPhase::JOB_RUNNING };
+    let phase =
+        if trains { phase_of_resumed_training(machine, &row)? } else { JobPhase::JOB_RUNNING };
     row.restarts_trainers = phase == JobPhase::JOB_STORING;
     row.awaits_model = false;
     row.resumed_round = old.rounds_committed;
@@ -172,7 +173,7 @@ pub(super) fn check_has_halted(machine: &Machine<'_>, row: &JobRow) -> Result<()
 }
 
 /// A training with all its rounds can be resumed only if its script hasn't ended well.
-fn phase_of_resumed_training(row: &JobRow) -> Result<JobPhase, Fault> {
+fn phase_of_resumed_training(machine: &Machine<'_>, row: &JobRow) -> Result<JobPhase, Fault> {
     let job = row.get_job();
     let spec = job.get_spec();
     let rounds = spec.get_train().rounds;
@@ -185,7 +186,10 @@ fn phase_of_resumed_training(row: &JobRow) -> Result<JobPhase, Fault> {
         // Its scripts have ended within the limit.
         return Ok(JobPhase::JOB_RUNNING);
     }
-    let is_unfinished = lacks_outputs || row.failed_tasks > 0;
+    let was_cancelled_in_script = job.phase == JobPhase::JOB_CANCELLED
+        && row.restarts_trainers
+        && machine.has_version(WHOLE_RESULTS);
+    let is_unfinished = lacks_outputs || row.failed_tasks > 0 || was_cancelled_in_script;
     if is_unfinished && !job.pins_shards && job.has_model && rounds == job.rounds_committed {
         return Ok(JobPhase::JOB_STORING);
     }
@@ -425,6 +429,7 @@ fn restart(
     mut old: TaskRow,
 ) -> Result<(), Fault> {
     let mut task = old.take_task();
+    let earlier_gpus = task.get_spec().get_resources().gpus;
     let (mut spec, task_data) = if job.field_type == TRAIN {
         (sites::spec_of_trainer(job, &task.task_id), trainer_data(job)?)
     } else if dag::is_graph(job) {
@@ -434,6 +439,10 @@ fn restart(
     };
     if job.field_type != TRAIN && old_bundles.contains(&spec.bundle_artifact) {
         spec.bundle_artifact.clone_from(&job.get_task().bundle_artifact);
+    }
+    if spec.gpus_if_any > 0 && spec.get_resources().gpus == 0 && earlier_gpus > 0 {
+        // The job's own spec doesn't show that the cluster has had GPUs.
+        spec.mut_resources().gpus = spec.gpus_if_any;
     }
     if spec.deadline_unix_ms <= machine.now_ms() {
         spec.deadline_unix_ms = 0;

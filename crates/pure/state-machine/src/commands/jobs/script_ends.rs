@@ -26,11 +26,17 @@ pub(super) fn note(trainer: &TaskRow, job_row: &mut JobRow, has_outputs: bool) {
         return;
     }
     job_row.has_finished_trainer |= task.status == TaskStatus::COMPLETED && has_outputs;
-    let has_failed = [Phase::PHASE_ERROR, Phase::PHASE_DEADLINE, Phase::PHASE_RETRIES_EXHAUSTED];
     // A script that never starts on its machine says nothing about the model.
     let has_trained = trainer.attempts.iter().any(|attempt| attempt.ready_ms != 0);
     let is_alone = job_row.open_tasks == 0 && !job_row.has_finished_trainer;
-    if has_failed.contains(&task.phase) && (has_trained || is_alone) && job_row.failed_tasks == 0 {
+    let counts = match task.phase {
+        Phase::PHASE_ERROR | Phase::PHASE_DEADLINE | Phase::PHASE_RETRIES_EXHAUSTED => {
+            has_trained || is_alone
+        }
+        Phase::PHASE_LOST => is_alone,
+        _ => false,
+    };
+    if counts && job_row.failed_tasks == 0 {
         let cause = &task.failure_reason;
         job_row.failed_tasks = 1;
         job_row.first_failure =

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use raftgrid_proto::v1::{JobChanges, JobPhase, JobRow, Label, TaskRow, TaskStatus};
 
 use super::{dag, removal};
-use crate::commands::tasks::stand_ins;
+use crate::commands::tasks::{checkpoint_folders, stand_ins};
 use crate::error::Fault;
 use crate::machine::Machine;
 use crate::{read, views};
@@ -39,6 +39,8 @@ pub(super) fn prepare(
             if has_new_input || (has_new_code && is_finished) {
                 removal::make_way(machine, training)?;
             }
+        } else if has_new_input || (has_new_code && task.status == TaskStatus::COMPLETED) {
+            checkpoint_folders::begin_again(machine, &step)?;
         }
         if has_failed || has_new_input || has_gone_on || (has_new_code && !step.unneeded) {
             due_ids.insert(task.task_id.clone());

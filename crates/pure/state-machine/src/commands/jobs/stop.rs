@@ -1,8 +1,10 @@
 //! StopJob: ends a training early, as a success.
 
-use raftgrid_proto::v1::{CommandReply, Eligibility, JobRow, NodeRow, NodeStatus, StopJob};
+use raftgrid_proto::v1::{
+    CommandReply, Eligibility, JobPhase, JobRow, NodeRow, NodeStatus, StopJob,
+};
 
-use super::job_end::{complete, done, has_final_model};
+use super::job_end::{complete, done, has_final_model, stop_tasks};
 use super::job_phase::phase_name;
 use super::outputs::Outputs;
 use super::resumption;
@@ -28,6 +30,11 @@ pub(crate) fn stop(machine: &mut Machine<'_>, command: &StopJob) -> Handled {
     let job = row.get_job();
     if command.task_id.is_empty() && lacks_machines(machine, &row)? {
         complete_without_trainers(machine, row)?;
+        return Ok(CommandReply { id: job_id, ..machine.ok() });
+    }
+    let awaits_others = job.phase == JobPhase::JOB_STORING && row.has_finished_trainer;
+    if command.task_id.is_empty() && awaits_others && !row.awaits_model {
+        stop_tasks(machine, row.sequence, "another script has finished the job", true)?;
         return Ok(CommandReply { id: job_id, ..machine.ok() });
     }
     // A trainer learns from its next steps how the job has ended.

@@ -62,12 +62,35 @@ pub(super) fn put(machine: &mut Machine<'_>, row: &CheckpointsRow) {
     machine.put(Table::Checkpoints, row.get_status().owner.clone().into_bytes(), row);
 }
 
+/// Makes the next attempt begin with an empty folder. The snapshots stay until it has stored new
+/// ones.
+pub(crate) fn begin_again(machine: &mut Machine<'_>, task: &TaskRow) -> Result<(), Fault> {
+    let Some(mut row) = read::checkpoints_of_task(&machine.rows, task)? else { return Ok(()) };
+    let old = row.take_status();
+    row.outdated_version = row.outdated_version.max(old.version);
+    // Workers name their folders after this time, so none takes its old files.
+    let created_ms = machine.now_ms().max(old.created_ms + 1);
+    row.set_status(CheckpointStatus { owner: old.owner, created_ms, ..Default::default() });
+    put(machine, &row);
+    Ok(())
+}
+
+/// Returns the snapshots of today's code and inputs, the newest first.
+pub(super) fn current(
+    machine: &Machine<'_>,
+    row: &CheckpointsRow,
+) -> Result<Vec<NameVersion>, Fault> {
+    let mut snapshots = snapshots::list(machine, &row.get_status().owner)?;
+    snapshots.retain(|snapshot| snapshot.version > row.outdated_version);
+    Ok(snapshots)
+}
+
 /// Returns the snapshot for the next attempt.
 pub(super) fn choose(
     machine: &Machine<'_>,
     row: &CheckpointsRow,
 ) -> Result<Option<NameVersion>, Fault> {
-    let mut snapshots = snapshots::list(machine, &row.get_status().owner)?;
+    let mut snapshots = current(machine, row)?;
     snapshots.retain(|snapshot| !row.damaged_versions.contains(&snapshot.version));
     let goes_back = row.get_status().failures >= NEWEST_SNAPSHOT_TRIES && snapshots.len() > 1;
     Ok(snapshots.into_iter().nth(usize::from(goes_back)))
@@ -86,7 +109,7 @@ pub(super) fn note_progress(row: &mut CheckpointsRow, epoch: u64) {
 /// Counts a failure of the task's program. Returns whether a snapshot is left to try.
 pub(super) fn count_failure(machine: &mut Machine<'_>, task: &TaskRow) -> Result<bool, Fault> {
     let Some(mut row) = read::checkpoints_of_task(&machine.rows, task)? else { return Ok(true) };
-    let snapshots = snapshots::list(machine, &row.get_status().owner)?.len();
+    let snapshots = current(machine, &row)?.len();
     if row.has_gone_back {
         return Ok(false);
     }

@@ -104,7 +104,7 @@ fn commit(
 /// Fails if no other snapshot is left.
 fn note_damage(machine: &Machine<'_>, row: &mut CheckpointsRow, version: u64) -> Result<(), Fault> {
     let name = snapshots_name(&row.get_status().owner);
-    let all = snapshots::list(machine, &row.get_status().owner)?;
+    let all = checkpoint_folders::current(machine, row)?;
     let is_damaged = |known: &u64| *known == version || row.damaged_versions.contains(known);
     let damaged = Vec::from_iter(all.iter().map(|it| it.version).filter(is_damaged));
     if damaged.len() == all.len() {
