@@ -21,6 +21,7 @@ SYSTEMS = {
     "without root and namespaces": [*AS_ORDINARY_USER, *WITHOUT, "unshare"],
 }
 CREDENTIALS = [".ssh/id_ed25519", ".netrc", ".cache/huggingface/token", ".aws/credentials"]
+CREDENTIALS.append("private/notes.txt")
 SHARED = ["data/train.txt", ".cache/huggingface/hub/model"]
 LANDLOCK_CREATE_RULESET = 444
 
@@ -50,6 +51,7 @@ def test_a_task_reads_data_and_caches_but_no_keys_or_tokens(lab, system):
     for name in CREDENTIALS + SHARED:
         (first.home / name).parent.mkdir(parents=True, exist_ok=True)
         (first.home / name).write_text(name)
+    (first.home / "private").chmod(0o700)
     first.start("up", "--preset", "local")
     anna = lab.colleague(first, "anna")
 

@@ -98,6 +98,12 @@ pub struct WorkerConfig {
 }
 
 impl WorkerConfig {
+    /// Such a worker lets only what a task has declared leave its machine.
+    pub(crate) fn is_at_site(&self) -> bool {
+        let has_label = self.labels.iter().any(|label| label.key == raftgrid_proto::sites::LABEL);
+        has_label || self.accepted_code.is_some() || self.requires_privacy
+    }
+
     /// Returns the defaults of the `lan` preset.
     pub fn new(
         node_id: impl Into<String>,

@@ -50,16 +50,25 @@ struct Stored {
     artifact_id: String,
 }
 
+/// How the program of a task has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ProgramEnd {
+    Failed,
+    /// It was asked to stop, as in a drain, and has exited with 0. Another attempt may follow.
+    Stopped,
+    Finished,
+}
+
 impl Outputs<'_> {
     /// Stores as many outputs as it can. Returns their artifact ids, or the first failure. A
     /// required output that doesn't exist is a failure if the task `must_write` it.
     pub(crate) fn store(
         &self,
         spec: &TaskSpec,
-        has_succeeded: bool,
+        end: ProgramEnd,
         must_write: bool,
     ) -> Result<Vec<String>, SetupError> {
-        self.while_informing(|reasons| self.store_all(spec, has_succeeded, must_write, reasons))
+        self.while_informing(|reasons| self.store_all(spec, end, must_write, reasons))
     }
 
     /// Runs `work`, which sends why it waits.
@@ -86,11 +95,13 @@ impl Outputs<'_> {
     fn store_all(
         &self,
         spec: &TaskSpec,
-        has_succeeded: bool,
+        end: ProgramEnd,
         must_write: bool,
         reasons: &Sender<String>,
     ) -> Result<Vec<String>, SetupError> {
-        let others = if has_succeeded { self.other_ranks(spec)? } else { BTreeMap::new() };
+        let has_succeeded = end != ProgramEnd::Failed;
+        let others =
+            if end == ProgramEnd::Finished { self.other_ranks(spec)? } else { BTreeMap::new() };
         let required = spec.outputs.iter().map(|output| (output, must_write));
         let mut first_failure = None;
         let mut artifact_ids = Vec::new();

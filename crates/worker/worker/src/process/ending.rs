@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use raftgrid_proto::sites;
 use raftgrid_proto::task_types::TRAIN;
 use raftgrid_proto::v1::Task;
 
@@ -13,7 +12,7 @@ use super::task_data::SetupError;
 use crate::executor::{Exit, LeaseId};
 use crate::files::leftovers::Leftovers;
 use crate::files::logs::AttemptLog;
-use crate::files::outputs::Outputs;
+use crate::files::outputs::{Outputs, ProgramEnd};
 use crate::files::task_files::TaskFiles;
 use crate::files::undeclared::{self, Written, listed};
 use crate::limits::{UNDECLARED_AFTER_FAILURE_BYTES_MAX, UNDECLARED_BYTES_MAX};
@@ -38,13 +37,18 @@ impl Ending<'_> {
     /// A program that has succeeded fails if its files can't be kept. Returns whether all are.
     pub(super) fn store(&self, exit: &mut Exit) -> bool {
         let has_succeeded = exit.code == 0;
-        let stored = self.store_outputs(has_succeeded);
+        let end = match (has_succeeded, exit.complete) {
+            (false, _) => ProgramEnd::Failed,
+            (true, false) => ProgramEnd::Stopped,
+            (true, true) => ProgramEnd::Finished,
+        };
+        let stored = self.store_outputs(end);
         let mut declared =
             Vec::from_iter(self.task.get_spec().checkpoints.iter().map(|it| it.path.clone()));
         if stored.is_ok() {
             declared.extend(self.staged.context.outputs.iter().cloned());
         }
-        let kept = self.keep_undeclared(&declared, has_succeeded && exit.complete);
+        let kept = self.keep_undeclared(&declared, end == ProgramEnd::Finished);
         let has_all_files = kept.is_ok();
         let kept_folder = kept.as_ref().cloned().unwrap_or_default();
         match stored.and_then(|ids| self.check_inputs().and(kept).map(|_| ids)) {
@@ -74,13 +78,13 @@ impl Ending<'_> {
     }
 
     /// Returns the ids of their artifacts.
-    fn store_outputs(&self, has_succeeded: bool) -> Result<Vec<String>, SetupError> {
+    fn store_outputs(&self, end: ProgramEnd) -> Result<Vec<String>, SetupError> {
         if self.staged.context.outputs.is_empty() {
             return Ok(Vec::new());
         }
         // Any task of a training or a gang may write an output. The cluster checks that one has.
         let is_alone = self.task.task_type != TRAIN && !self.task.has_gang_place();
-        self.outputs().store(self.task.get_spec(), has_succeeded, has_succeeded && is_alone)
+        self.outputs().store(self.task.get_spec(), end, end != ProgramEnd::Failed && is_alone)
     }
 
     fn check_inputs(&self) -> Result<(), SetupError> {
@@ -114,14 +118,8 @@ impl Ending<'_> {
             .map_err(|_| SetupError::new(raftgrid_proto::exit_code::DATA, line))
     }
 
-    /// Such a worker lets only what a task has declared leave its machine.
     fn stays_at_site(&self) -> bool {
-        let config = &self.shared.config;
-        let is_site = config.labels.iter().any(|label| label.key == sites::LABEL);
-        is_site
-            || config.accepted_code.is_some()
-            || config.requires_privacy
-            || self.staged.is_private
+        self.shared.config.is_at_site() || self.staged.is_private
     }
 
     fn written(&self, declared: &[String]) -> Vec<Written> {

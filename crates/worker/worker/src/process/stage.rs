@@ -349,6 +349,9 @@ impl<'a> Stage<'a> {
             set("RAFTGRID_ACCESS", &file.display());
             set("RAFTGRID_KEY_PREFIX", &key_prefix(group_of(task.get_principal())));
         }
+        if !config.is_at_site() {
+            set("RAFTGRID_KEPT_FOLDER", &self.folder.display());
+        }
         let inputs = self.folder.join(INPUTS_FOLDER);
         if plan.inputs().next().is_some() {
             set("RAFTGRID_INPUTS", &inputs.display());

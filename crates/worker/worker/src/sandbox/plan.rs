@@ -135,14 +135,14 @@ fn restrict_guest(view: &mut View, home: Option<&Path>, variables: &Variables) {
     }
 }
 
-/// A guest reads the data in a home folder, and shares its cache. A file that only its owner may
-/// read, such as an access file or a backup, is no data set.
+/// A guest reads the data in a home folder, and shares its cache. A file or folder that only its
+/// owner may read, such as an access file or a backup, is no data set.
 fn restrict_home(view: &mut View, home: &Path) {
     view.add(home, Access::None);
     for path in entries(home) {
         let Ok(found) = fs::symlink_metadata(&path) else { continue };
         let is_setting = path.file_name().is_some_and(|it| it.as_encoded_bytes().starts_with(b"."));
-        if !is_setting && (found.is_dir() || (found.is_file() && found.mode() & 0o044 != 0)) {
+        if !is_setting && (found.is_dir() || found.is_file()) && found.mode() & 0o044 != 0 {
             view.add(path, Access::Read);
         } else if is_setting && found.is_symlink() && !path.ends_with(".cache") {
             // Its target may be in a folder that the guest reads.
