@@ -37,6 +37,15 @@ def test_calls_draw_different_numbers_from_a_global_generator(draw):
     assert run(call) != run(call)
 
 
+@pytest.mark.parametrize("make", [random.Random, np.random.default_rng, np.random.RandomState])
+def test_a_generator_of_the_script_is_refused_unless_it_is_an_argument(make):
+    script = {"__name__": "__main__", "rng": make(1)}
+    exec("def draw(): return [rng.random() for _ in 'a']\ndef call(): return draw()", script)
+    with pytest.raises(NotPicklable, match="same numbers from its copy of `rng`"):
+        dump_call((script["call"], (), {}))
+    assert run(dump_call((lambda rng: rng.random(), (make(1),), {}))) == make(1).random()
+
+
 def test_a_generator_with_a_seed_keeps_its_state():
     assert run(dump_call((random.Random(1).random, (), {}))) == random.Random(1).random()
 

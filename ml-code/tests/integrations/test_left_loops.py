@@ -195,6 +195,45 @@ def test_a_kill_changes_no_number_of_persistent_workers(jobs):
     assert_same_files(jobs.port(script, 1).folders[0], jobs.port(script, 1, [3]).folders[0])
 
 
+def test_a_kill_loses_no_undeclared_file_of_the_loop(jobs):
+    def script(_):
+        run, model, update = begin()
+        Path("download").write_text(str(os.getpid()))
+        for epoch in run.epochs(5):
+            for _ in run.batches(range(2)):
+                note("losses.txt", update())
+            if epoch == 0:
+                save_whole(model, "best.pt")
+        assert Path("download").read_text() == str(os.getpid()), "it is in no state"
+
+    calm, killed = (jobs.port(script, 1, kills, outputs=()).folders[0] for kills in ([], [3]))
+    assert_same_files(calm, killed)
+
+
+@pytest.mark.parametrize("is_declared", [True, False])
+def test_a_scheduler_must_be_declared(jobs, tmp_path, is_declared):
+    source = f"""
+import torch, raftgrid
+model = torch.nn.Linear(1, 1)
+optimizer = torch.optim.SGD(model.parameters(), 0.1)
+scheduler = torch.optim.lr_scheduler.MultiStepLR(optimizer, [1])
+run = raftgrid.Run(model, optimizer, scheduler if {is_declared} else None)
+for _ in run.batches(range(2)):
+    optimizer.step()
+"""
+
+    def script(_):
+        sys.modules["__main__"].__file__ = str(tmp_path / "train.py")
+        exec(source, {})
+
+    (tmp_path / "train.py").write_text(source)
+    if is_declared:
+        jobs.port(script, 1)
+    else:
+        with pytest.raises(RaftgridError, match="line 5: a crash would reset this scheduler"):
+            jobs.port(script, 1)
+
+
 def test_the_seed_of_a_job_reaches_the_loop_and_its_loader():
     def draws(job_seed):
         torch.manual_seed(0)

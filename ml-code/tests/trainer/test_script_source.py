@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftgrid._script import lost_variables, own_resume
+from raftgrid._script import lost_variables, own_resume, schedulers
 
 ROOT = Path(__file__).resolve().parents[3]
 EPOCHS = """
@@ -96,10 +96,23 @@ def lost(source):
             "for epoch in run.epochs(3):\n  scheduler.step(train())",
         ),
         ("best", "best = 0\nfor step in job.rounds():\n" + textwrap.indent(SAVE_BEST, " ")),
+        ("best", script("best = None", EPOCHS, f"if best is None:\n  best = 0\n{SAVE_BEST}")),
+        ("best", script("best = run.state.get('top', 0)", EPOCHS, SAVE_BEST)),
+        (
+            "best",
+            "best = 0\nfor step in job.rounds():\n is_best = accuracy > best\n"
+            " best = max(best, accuracy)\n if is_best:\n  np.save('best', w)",
+        ),
     ],
 )
 def test_a_lost_variable_that_decides_a_result_is_found(name, source):
     assert lost(source) == name
+
+
+def test_a_helper_of_another_file_is_followed():
+    helper, _ = ast.parse(STOPPER).body
+    source = script("it = tools.Stopper()", EPOCHS, "it(accuracy)\nif it.done:\n  break")
+    assert lost_variables.find(ast.parse(source), [helper]).variable.name == "it"
 
 
 @pytest.mark.parametrize(
@@ -143,6 +156,22 @@ def test_a_script_that_is_right_after_a_crash_passes(source):
 def test_an_own_resume_is_found_unless_it_needs_an_option(start, is_refused):
     loop = "\nfor epoch in range(start, 9):\n  for batch in run.batches(loader):\n    pass"
     assert (own_resume.find(ast.parse(start + loop)) is not None) == is_refused
+
+
+@pytest.mark.parametrize(
+    "source, has_state",
+    [
+        ("lr_scheduler.CosineAnnealingLR(optimizer, 9)", True),
+        ("StepLR(optimizer, step_size=30)", True),
+        ("get_linear_schedule_with_warmup(optimizer, 1, 9)", True),
+        ("StepLR(optimizer, step_size=1, gamma=0.7)", False),
+        ("ExponentialLR(optimizer, 0.9)", False),
+        ("LambdaLR(optimizer, lambda _: rate(run.state['step']))", False),
+        ("it = OneCycleLR(optimizer)\nit.load_state_dict(run.state['rates'])", False),
+    ],
+)
+def test_a_scheduler_is_found_if_only_it_knows_its_step(source, has_state):
+    assert (schedulers.find(ast.parse(source)) is not None) == has_state
 
 
 def documented_programs():

@@ -162,8 +162,8 @@ COUNTERS_BYTES_MAX = 700
 """The part of a sync's message for the numbers that a slow trainer needs to skip ahead."""
 SOURCE_STEPS_MAX = 200_000
 """Statements and calls that the check of a script follows in one file."""
-FOLDER_CHECK_SHARE = 0.2
-"""Share of its time that `submit` may spend on looking for changed files."""
+DATA_SET_FILES_MIN = 1_000
+"""A folder with more files before a script's first loop is a data set, and in no state."""
 HEARTBEAT_S = 3.0
 """Time between two signs of life from the script of an executor."""
 CALLER_SILENT_S = 20.0

@@ -6,16 +6,17 @@ import ast
 import sys
 from functools import lru_cache
 from pathlib import Path
-from typing import Iterator, Tuple
+from typing import Iterator, List, Tuple
 
 from ..errors import ScriptRefused
-from . import lost_variables, own_resume, syntax
+from . import lost_variables, own_resume, schedulers, syntax
 
 _PACKAGE = Path(__file__).parents[1]
 
 
 def check_loops() -> None:
     """Finds loops whose results would depend on a crash."""
+    classes = _classes()
     for name, tree in _files():
         if loop := own_resume.find(tree):
             raise ScriptRefused(
@@ -23,11 +24,25 @@ def check_loops() -> None:
                 "and run.batches would skip them again: loop over run.epochs(count), and remove "
                 "the script's own resume"
             )
-        if found := lost_variables.find(tree):
+        if found := lost_variables.find(tree, classes):
             lost = found.variable
             raise ScriptRefused(
                 f"{name}, line {lost.line}: a crash would reset `{lost.name}`, and line "
                 f"{found.line} depends on it: {lost.cure}"
+            )
+
+
+def check_has_no_scheduler(is_optimizer_marked: bool) -> None:
+    """Call it if the script has declared none.
+
+    is_optimizer_marked: it has the key that schedulers add.
+    """
+    for name, tree in _files():
+        found = schedulers.find(tree)
+        if found and (is_optimizer_marked or syntax.last_name(found) == schedulers.PLATEAU):
+            raise ScriptRefused(
+                f"{name}, line {found.lineno}: a crash would reset this scheduler: write "
+                "Run(model, optimizer, scheduler), or run.declare(scheduler=scheduler)"
             )
 
 
@@ -52,8 +67,20 @@ def _check_loads(file: str, loop: ast.For) -> None:
 
 
 def _files() -> Iterator[Tuple[str, ast.Module]]:
-    """Yields the script, and the modules that it has imported from its folder, if they have a loop
-    of ours."""
+    """Yields those with a loop of ours."""
+    for name, source in _sources():
+        if any(f".{method}(".encode() in source for method in syntax.LOOPS):
+            yield name, ast.parse(source)
+
+
+def _classes() -> List[ast.ClassDef]:
+    """A helper for early stopping often has a file of its own."""
+    trees = [ast.parse(source) for _, source in _sources() if b"class " in source]
+    return [it for tree in trees for it in tree.body if isinstance(it, ast.ClassDef)]
+
+
+def _sources() -> Iterator[Tuple[str, bytes]]:
+    """Yields the script, and the modules that it has imported from its folder."""
     script = getattr(sys.modules["__main__"], "__file__", None)
     if script is None:
         return
@@ -64,9 +91,7 @@ def _files() -> Iterator[Tuple[str, ast.Module]]:
         if path is None or "site-packages" in path.parts or path.is_relative_to(_PACKAGE):
             continue
         if path.resolve().is_relative_to(folder) and path.is_file():
-            source = path.read_bytes()
-            if any(f".{method}(".encode() in source for method in syntax.LOOPS):
-                yield path.name, ast.parse(source)
+            yield path.name, path.read_bytes()
 
 
 def _is_plain(module: object) -> bool:

@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import ast
-from typing import Dict, Optional, Set
+from collections import Counter
+from typing import Dict, Iterable, Optional, Set
 
 from . import syntax
 
 _DECLARING = ("Run", "declare")
+_OTHER_COMPARISONS = (ast.Is, ast.IsNot, ast.In, ast.NotIn, ast.Eq, ast.NotEq)
 
 
 class Definitions:
-    def __init__(self, tree: ast.Module) -> None:
+    """imported: the classes of the script's other files."""
+
+    def __init__(self, tree: ast.Module, imported: Iterable[ast.ClassDef] = ()) -> None:
         nodes = list(ast.walk(tree))
-        self.classes = {it.name: it for it in nodes if isinstance(it, ast.ClassDef)}
-        methods = {each for it in self.classes.values() for each in it.body}
+        classes = [it for it in nodes if isinstance(it, ast.ClassDef)]
+        self.classes = {it.name: it for it in [*imported, *classes]}
+        methods = {each for it in classes for each in it.body}
         functions = [it for it in nodes if isinstance(it, ast.FunctionDef)]
         self.all_functions = functions
         self._functions = {it.name: it for it in functions if it not in methods}
@@ -26,6 +31,8 @@ class Definitions:
         self._loops: Dict[str, ast.expr] = {}
         """Variables such as a progress bar around `run.batches`."""
         self._has_loop: Dict[ast.AST, bool] = {}
+        self._keys = Counter(key for it in nodes if (key := _key(it)))
+        self._ordered = {name for it in nodes if _is_ordering(it) for name in syntax.paths(it)}
         for node in nodes:
             self._note(node)
 
@@ -40,12 +47,17 @@ class Definitions:
         elif isinstance(node, ast.withitem) and node.optional_vars is not None:
             self._note_loop(node.optional_vars, node.context_expr)
         elif isinstance(node, ast.If) and (cache := _cache(node.test)):
-            self.restored.add(cache)
+            # `if best is None` begins a comparison, and `if mean is None` a sum.
+            is_carried = cache in self._ordered or cache in _stored_in(node.orelse)
+            if not is_carried:
+                self.restored.add(cache)
 
     def _note_assignment(self, node: ast.Assign) -> None:
         names = {name for target in node.targets for name in syntax.paths(target)}
         if syntax.reads_state(node.value):
-            self.restored.update(names)
+            keys = list(filter(None, map(_key, ast.walk(node.value))))
+            is_never_written = bool(keys) and self._keys[keys[0]] == 1
+            (self.shared_with_state if is_never_written else self.restored).update(names)
         if any(map(syntax.reads_state, node.targets)):
             self.shared_with_state.update(names, filter(None, [syntax.path(node.value)]))
         self._note_loop(node.targets[0], node.value)
@@ -84,6 +96,24 @@ def _cache(test: ast.expr) -> Optional[str]:
     if isinstance(test.ops[0], ast.NotIn):
         return syntax.path(test.comparators[0])
     return syntax.path(test.left) if isinstance(test.ops[0], ast.Is) else None
+
+
+def _key(node: ast.AST) -> Optional[str]:
+    """Returns a word that may name an item of a state."""
+    if isinstance(node, ast.keyword):
+        return node.arg
+    return node.value if isinstance(node, ast.Constant) and isinstance(node.value, str) else None
+
+
+def _is_ordering(node: ast.AST) -> bool:
+    """Returns whether it compares plain variables, as in `accuracy > best`."""
+    if not isinstance(node, ast.Compare) or isinstance(node.ops[0], _OTHER_COMPARISONS):
+        return False
+    return not any(isinstance(it, ast.Call) for it in ast.walk(node))
+
+
+def _stored_in(statements: list[ast.stmt]) -> Set[Optional[str]]:
+    return {syntax.path(it) for each in statements for it in ast.walk(each) if _is_stored(it)}
 
 
 def changes_itself(definition: ast.ClassDef, method: str) -> bool:

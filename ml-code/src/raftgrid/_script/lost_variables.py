@@ -27,8 +27,8 @@ class Finding(NamedTuple):
     """Of the code that depends on it."""
 
 
-def find(tree: ast.Module) -> Optional[Finding]:
-    definitions = Definitions(tree)
+def find(tree: ast.Module, imported: Iterable[ast.ClassDef] = ()) -> Optional[Finding]:
+    definitions = Definitions(tree, imported)
     walk = _Walk(definitions)
     walk.run(tree.body)
     for function in definitions.all_functions:
@@ -108,13 +108,16 @@ class _Walk:
         elif name is not None:
             if name.endswith(".lr"):
                 self._decide(target, lost)
-            decides_itself = any(name in syntax.paths(it.test) for it in self._conditions)
+            tests: List[ast.expr] = [it.test for it in self._conditions]
+            if isinstance(value, ast.Call) and syntax.callee(value) in ("max", "min"):
+                tests.append(value)
+            decides_itself = any(name in syntax.paths(it) for it in tests)
             self._variables.bind(name, target.lineno, lost, self._kind(value), decides_itself)
         elif isinstance(target, ast.Subscript) and (container := syntax.path(target.value)):
             self._variables.change(container, lost)
 
     def _kind(self, value: Optional[ast.expr]) -> Optional[str]:
-        """Names the type of a new container, or of an object of the file's own classes."""
+        """Names the type of a new container, or of an object of the script's own classes."""
         if isinstance(value, ast.Call):
             name = syntax.last_name(value)
             return name if name in _CONTAINERS or name in self._definitions.classes else None

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import hashlib
 import threading
-import time
 import weakref
 from pathlib import Path
 from typing import Dict, Iterable, List, Optional, Tuple
 
-from .._common.limits import FOLDER_CHECK_SHARE
 from ..client._packing import bundle_content, to_tar
 
 
@@ -70,7 +68,6 @@ class Folders:
         self._newest: Dict[Tuple[str, str], FolderCopy] = {}
         self._by_digest: weakref.WeakValueDictionary[str, FolderCopy]
         self._by_digest = weakref.WeakValueDictionary()
-        self._check_due = 0.0
 
     def copy_of(self, folder: str, requirements: str) -> FolderCopy:
         with self._lock:
@@ -85,12 +82,8 @@ class Folders:
         return self._by_digest.get(digest)
 
     def forget_outdated(self) -> None:
-        """In a burst of calls, it looks only so often that this takes a small share of the time."""
         with self._lock:
-            began = time.monotonic()
-            if began >= self._check_due:
-                self._newest = {key: it for key, it in self._newest.items() if not it.is_outdated()}
-                self._check_due = began + (time.monotonic() - began) / FOLDER_CHECK_SHARE
+            self._newest = {key: it for key, it in self._newest.items() if not it.is_outdated()}
 
 
 def _mark(path: Path) -> Optional[Tuple[int, int, int]]:

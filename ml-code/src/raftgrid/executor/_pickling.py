@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import importlib
 import io
@@ -61,12 +62,16 @@ class Pickler(cloudpickle.Pickler):
     """Also handles the global random generators, and the cached functions of a script."""
 
     def reducer_override(self, value: Any) -> Any:
-        place = _GLOBAL_GENERATORS.get(type(value).__name__)
-        if place is not None and place[0] in sys.modules and _generator(*place) is value:
-            return _generator, place
+        if _is_global(value):
+            return _generator, _GLOBAL_GENERATORS[type(value).__name__]
         if type(value) is _CACHED_FUNCTION and value.__module__ == "__main__":
             return _cached, (value.__wrapped__, value.cache_parameters())
         return super().reducer_override(value)
+
+
+def _is_global(value: Any) -> bool:
+    place = _GLOBAL_GENERATORS.get(type(value).__name__)
+    return place is not None and place[0] in sys.modules and _generator(*place) is value
 
 
 def _global(module: str, name: str) -> Any:
@@ -96,6 +101,8 @@ class _CallPickler(Pickler):
         if isinstance(value, type) and _is_script_class(value):
             self.script_classes.append(value)
         reduced = super().reducer_override(value)
+        if isinstance(value, FunctionType) and reduced is not NotImplemented:
+            _check_generators(value)
         if isinstance(value, CodeType):
             self.modules |= imports_of_code(value)
         elif isinstance(value, ModuleType):
@@ -103,6 +110,34 @@ class _CallPickler(Pickler):
         elif reduced is NotImplemented and isinstance(value, _PICKLED_BY_NAME):
             self.modules.add(str(value.__module__).partition(".")[0])
         return reduced
+
+
+class _CopiedGeneratorError(Exception):
+    """All calls would draw the same numbers."""
+
+
+def _check_generators(function: FunctionType) -> None:
+    """Call it for a function that travels with copies of its variables."""
+    names = _names_in(function.__code__)
+    if not names.isdisjoint(("seed", "manual_seed")):
+        return
+    variables = {name: function.__globals__.get(name) for name in names}
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or ()):
+        with contextlib.suppress(ValueError):  # it has no value yet
+            variables[name] = cell.cell_contents
+    for name, value in variables.items():
+        package = str(type(value).__module__).partition(".")[0]
+        is_generator = type(value).__name__ in _GLOBAL_GENERATORS
+        if is_generator and package in ("random", "numpy", "torch") and not _is_global(value):
+            raise _CopiedGeneratorError(
+                f"each call of {function.__qualname__} would draw the same numbers from its copy "
+                f"of `{name}`; try: pass a seed or a generator to each call as an argument"
+            )
+
+
+def _names_in(code: CodeType) -> Set[str]:
+    inner = [each for each in code.co_consts if isinstance(each, CodeType)]
+    return set(code.co_names).union(*map(_names_in, inner))
 
 
 class _OutcomePickler(Pickler):
@@ -199,6 +234,8 @@ def dump_call(invocation: Invocation) -> Pickled:
             return pickled
         pickled.pickles.clear()  # frees their memory
         return _dump_in_turn([*_large_values(invocation), invocation])
+    except _CopiedGeneratorError as error:
+        raise NotPicklable(str(error)) from None
     except Exception as error:
         name = getattr(invocation[0], "__qualname__", type(invocation[0]).__name__)
         culprit = _unpicklable.describe(invocation, _can_pickle)

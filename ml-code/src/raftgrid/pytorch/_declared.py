@@ -63,6 +63,10 @@ class Declared:
         if set(self.as_one_module().state_dict()) != before:
             raise ScriptRefused(f"`{name}` has tensors to average: pass them to Run itself")
 
+    def has_scheduler(self) -> bool:
+        """Returns whether an object has the state of one of PyTorch's, perhaps as a wrapper."""
+        return any(_has_key(each.state_dict(), "last_epoch") for each in self.schedulers.values())
+
     def as_one_module(self) -> Any:
         """Returns all that is averaged. A single module keeps the names of its tensors."""
         joined = torch.nn.ModuleDict(self.modules)
@@ -104,3 +108,9 @@ def _in_place(declared: Any, stored: Any) -> Any:
     if not isinstance(declared, torch.optim.Optimizer) or "state" not in stored:
         return stored
     return {**stored, "state": assign(declared.state_dict()["state"], stored["state"])}
+
+
+def _has_key(state: Any, key: str) -> bool:
+    if isinstance(state, Mapping):
+        return key in state or _has_key(list(state.values()), key)
+    return isinstance(state, (list, tuple)) and any(_has_key(each, key) for each in state)

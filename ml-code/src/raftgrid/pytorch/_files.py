@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import shutil
 import tempfile
 from pathlib import Path
-from typing import Dict, Iterator, NamedTuple, Tuple
+from typing import Dict, Iterable, Iterator, NamedTuple, Tuple
 
+from .._common.limits import DATA_SET_FILES_MIN
 from .._generated.wire_limits import SMALL_STATE_BYTES_MAX
 from .._trainer.snapshot import Snapshot
 from ..errors import ScriptRefused
@@ -105,6 +107,57 @@ class Output:
             with contextlib.suppress(FileNotFoundError):
                 if path.is_file() and not self._is_inner_link(path):
                     yield str(path.relative_to(self.root)), _version(path)
+
+
+class OtherFiles(Output):
+    """The files that a loop writes into its task's folder, apart from the job's outputs. Hidden
+    files, links and the folders of data sets don't count."""
+
+    def __init__(self, root: Path, outputs: Iterable[Path]) -> None:
+        self._skipped = set(outputs)
+        self._restored: set[str] = set()
+        self._skip_data_sets(root.resolve())
+        super().__init__(root)
+
+    def begin_loop(self) -> None:
+        """Each process makes the files before its first loop itself, such as a download."""
+        self._skip_data_sets(self.root)
+        self._initial = {name: it for name, it in self._versions() if name not in self._restored}
+
+    def restore(self, saved: Snapshot) -> None:
+        self._restored.update(_parts.unpack(saved))
+        super().restore(saved)
+
+    def _skip_data_sets(self, root: Path) -> None:
+        """Each state would have to look at all their files."""
+        for top in root.iterdir():
+            files = (
+                it for it in self._walk(top) if str(it.relative_to(root)) not in self._restored
+            )
+            if next(itertools.islice(files, DATA_SET_FILES_MIN, None), None):
+                self._skipped.add(top)
+
+    def _links(self) -> Iterator[Tuple[str, str]]:
+        return iter(())
+
+    def _versions(self) -> Iterator[Tuple[str, _Version]]:
+        for path in () if self.root in self._skipped else self._below(self.root):
+            with contextlib.suppress(FileNotFoundError):
+                yield str(path.relative_to(self.root)), _version(path)
+
+    def _walk(self, path: Path) -> Iterator[Path]:
+        is_hidden = path.name.startswith(".") or path.name == "__pycache__"
+        if is_hidden or path in self._skipped or path.is_symlink():
+            return
+        if path.is_dir():
+            yield from self._below(path)
+        elif path.is_file():
+            yield path
+
+    def _below(self, folder: Path) -> Iterator[Path]:
+        with contextlib.suppress(FileNotFoundError, PermissionError):
+            for path in folder.iterdir():
+                yield from self._walk(path)
 
 
 def overlay(lower: Snapshot, upper: Snapshot) -> Snapshot:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import (
     Any,
     Callable,
@@ -24,6 +26,7 @@ from . import _data, _generators, _messages, _own_resume
 from ._adoption import Adoption
 from ._counters import Counters, Numbers
 from ._cursor import Cursor
+from ._files import OtherFiles
 from ._first_use import FirstUse
 from ._job_seed import JobSeed
 from ._messages import Kind, Message
@@ -35,6 +38,8 @@ T = TypeVar("T")
 _Path = Tuple[int, ...]
 """Names a loop or an epoch: (0, 3) is epoch 3 of the script's first loop, and (0, 3, 1) is the
 second loop in that epoch."""
+_OTHER_FILES = "/other files"
+"""No output has this name."""
 
 
 @dataclass
@@ -147,15 +152,21 @@ class Run(Shard):
         self._job_seed: Optional[JobSeed] = None
         """None before the first loop."""
         self._own_resume: Optional[_own_resume.OwnResume] = None
+        self._other_files: Optional[OtherFiles] = None
         self._loader_generators = _generators.OfLoaders()
         self._declared.add(_generators.LOADERS, self._loader_generators)
         self._watch(self._declared.optimizers)
-        if not self._is_in_job:
-            return
+        if self._is_in_job:
+            self._begin_job()
+
+    def _begin_job(self) -> None:
         with self._refusals():
             checks.check_loops()
             self._own_resume = _own_resume.OwnResume(self._declared.as_one_module())
         self._declared.add("own resume", self._own_resume)
+        if folder := os.environ.get("RAFTGRID_KEPT_FOLDER"):
+            self._other_files = OtherFiles(Path(folder), [it.root for it in self._outputs.values()])
+            self._outputs[_OTHER_FILES] = self._other_files
         self._join()
         if self._target is not None:
             self._restore()
@@ -488,6 +499,7 @@ class Run(Shard):
 
     def _sync(self, kind: Kind, skipped: int = 0, counters: Optional[Numbers] = None) -> None:
         self._stop_watching()
+        self._check_schedulers()
         self._has_left_loop = False
         self._has_synced_for_left_loop = False
         # A batch can change the model without an optimizer, as that of a batch norm does.
@@ -513,6 +525,14 @@ class Run(Shard):
                 "count: pass a new optimizer to run.declare"
             )
 
+    def _check_schedulers(self) -> None:
+        """It waits for the first sync, because the script may declare them in its loop."""
+        if self._rounds is None or self._rounds.round > 0 or self._declared.has_scheduler():
+            return
+        groups = [group for each in self._declared.optimizers for group in each.param_groups]
+        with self._refusals():
+            checks.check_has_no_scheduler(any("initial_lr" in group for group in groups))
+
     def _begin_loop(self) -> Optional[_Path]:
         """Returns None if the loop is empty: the job or the stored state is behind it."""
         self._sync_left_loop()
@@ -534,6 +554,8 @@ class Run(Shard):
         self._job_seed.apply_to_loop(self._declared.generators)
         if self._own_resume is not None:
             self._own_resume.note_first_loop()
+        if self._other_files is not None:
+            self._other_files.begin_loop()
 
     def _count_empty_loop(self) -> None:
         """A `while` around `batches` would never end."""

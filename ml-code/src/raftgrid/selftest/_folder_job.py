@@ -65,6 +65,7 @@ class FolderJob:
             shutil.rmtree(self.folders[shard])
         self.folders[shard] = self._root / f"shard-{shard}-after-{self.kills}-kills"
         variables = {"RAFTGRID_JOB_FOLDER": str(self.ledger.path), "RAFTGRID_JOB_SHARD": str(shard)}
+        variables["RAFTGRID_KEPT_FOLDER"] = str(self.folders[shard])
         if self.ledger.get(job_folder.NONDETERMINISTIC):
             variables["RAFTGRID_STRICT_KERNELS"] = "0"
         self._running[self._launch(self.folders[shard], variables)] = shard
