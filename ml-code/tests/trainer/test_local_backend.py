@@ -233,7 +233,8 @@ def test_what_a_step_reports_never_stops_it(caplog):
     ]
 
 
-def test_a_result_has_what_json_has(capsys, caplog):
+def test_a_result_has_what_json_has(capsys, caplog, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
     job = raftgrid.init(rounds=1)
     job.result(
         {
@@ -246,6 +247,7 @@ def test_a_result_has_what_json_has(capsys, caplog):
     job.result({"accuracy": 1, "predictions": "y" * 200_000})
     assert 'result {"accuracy":1}' in capsys.readouterr().out
     assert "the result has no `predictions`" in caplog.text
+    assert "y" * 200_000 in (tmp_path / "raftgrid-result.json").read_text()
     with pytest.raises(TypeError, match="a object can't be a result"):
         job.result({"x": object()})
 

@@ -59,7 +59,7 @@ pub struct Train {
     pub quorum: Option<u32>,
     #[structopt(flatten)]
     pub rules: RoundRules,
-    /// Seed of job.seed, of every step of job.rounds(), and of the loop of a Run
+    /// Seed of job.seed, of job.rounds(), and of the loop of a Run
     #[structopt(long, default_value = "0", value_name = "N")]
     pub seed: u64,
     /// Share of the steps to compute twice, 0 to 1 [default: only idle trainers do]
