@@ -207,9 +207,10 @@ fn a_program_saves_behind_a_shell_that_has_a_trap_or_that_dies_of_the_signal_of_
         );
         let worker = worker.expect("it starts");
         let at = folder.path().display();
+        // A child that is just starting can miss the signal, so the trap ends it.
         let saves = format!(
-            "trap 'sleep 0.3; echo saving; touch {at}/saved; exit' TERM; echo $$ > {at}/pids; \
-             sleep 600 & wait"
+            "trap 'kill -9 $!; sleep 0.3; echo saving; touch {at}/saved; exit' TERM; \
+             sleep 600 & echo $$ > {at}/pids; wait"
         );
         control_plane.change(|it| {
             it.tasks.push_back(crate::bench::shell(7, &format!("{before}({saves}); true")))
