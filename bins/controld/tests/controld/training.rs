@@ -216,7 +216,9 @@ fn a_script_that_raises_after_the_last_round_fails_its_job_and_keeps_the_model()
     assert_eq!(code, 1, "{out}{errors}");
     assert!(errors.contains("failed after the last round: "), "{errors}");
     assert!(errors.contains("ValueError: the report has no folder"), "{errors}");
-    assert_eq!(cluster.gridctl(&["artifact", "get", "late/model@2", "-o", "/dev/null"]).0, 0);
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("model");
+    assert_eq!(cluster.gridctl(&["artifact", "get", "late/model@2", file.to_str().unwrap()]).0, 0);
 }
 
 #[test]
@@ -241,7 +243,7 @@ fn a_name_that_was_used_before_says_what_became_of_its_job() {
         "{errors}"
     );
     std::fs::write(folder.path().join("new.csv"), "").expect("written");
-    std::fs::write(&copy, "raise SystemExit").expect("written");
+    std::fs::write(&copy, "import numpy").expect("written");
     let (code, _, errors) = again("3");
     let expected = "job used exists with other files (line.py, new.csv) and other settings \
                     (train.rounds); try: ";
