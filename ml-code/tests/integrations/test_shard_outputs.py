@@ -34,13 +34,13 @@ def test_the_files_are_joined_at_the_end_and_not_when_the_main_shard_is_drained(
     script = tmp_path / "code/train.py"
     script.parent.mkdir()
     script.write_text(SCRIPT)
-    flags = ["--name", "job", "--shards", 2, "--verify", 0, "--outputs", "out"]
+    flags = ["--name", "job", "--shards", 2, "--outputs", "out"]
     grid.run("train", script, *flags, "--", tmp_path)
     nodes = []
     wait_until((tmp_path / "node").exists)
     wait_until(lambda: nodes.extend((tmp_path / "node").read_text().split()) or nodes)
     grid.run("node", "drain", nodes[0])
-    wait_until(lambda: grid.json("task", "describe", "job/trainer-0")["attempt"] > 1)
+    wait_until(lambda: (tmp_path / "node").read_text() not in ("", nodes[0]))
     (tmp_path / "go").touch()
     grid.run("job", "wait", "job")
     grid.run("artifact", "get", "job/outputs/out.tar", tmp_path / "out.tar")

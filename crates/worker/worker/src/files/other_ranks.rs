@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use raftgrid_proto::task_types::TRAIN;
 use raftgrid_proto::trainers::{self, MAIN_SHARD, Role};
-use raftgrid_proto::v1::{Job, NextShardsRequest, Task, TaskStatus};
+use raftgrid_proto::v1::{Job, NextShardsRequest, NextShardsResponse, Task, TaskStatus};
 
 use crate::control_plane::ControlPlane;
 use crate::executor::LeaseId;
@@ -42,11 +42,14 @@ impl OtherRanks<'_> {
         {
             return Ok(BTreeMap::new());
         }
-        // The end of this task would tell the others that the training is over.
         let LeaseId { task_id, epoch: lease_epoch } = self.lease.clone();
         let job_id = job.job_id.clone();
-        let stop =
-            NextShardsRequest { job_id, task_id, lease_epoch, stop: true, ..Default::default() };
+        let ask = NextShardsRequest { job_id, task_id, lease_epoch, ..Default::default() };
+        if is_replaced(&self.control.retry(|| self.control_plane.next_shards(&ask))?) {
+            return Ok(BTreeMap::new());
+        }
+        // The end of this task would tell the others that the training is over.
+        let stop = NextShardsRequest { stop: true, ..ask };
         self.control.retry(|| self.control_plane.next_shards(&stop))?;
         self.wait_for(&|other| shard(&job, other))
     }
@@ -71,6 +74,12 @@ impl OtherRanks<'_> {
             }
         }
     }
+}
+
+/// A process also exits with 0 when it has verified a step, or must give way to a new one. Its
+/// script hasn't ended then.
+fn is_replaced(next: &NextShardsResponse) -> bool {
+    next.must_restart || next.steps.iter().any(|step| !step.gradient_digest.is_empty())
 }
 
 fn shard(job: &Job, task: &Task) -> Option<u32> {
