@@ -14,7 +14,7 @@ use raftgrid_proto::v1::CheckpointSpec;
 
 use crate::disk::{SimDisk, Tag, View};
 use crate::model::{Checked, Model, OF_PEOPLE, Save, Violation, saves_on, top_of};
-use crate::script::{Layout, QUIET_MS, Script, Shards};
+use crate::script::{LOG, Layout, QUIET_MS, Script, Shards};
 use crate::setting::{POLL_MS, Place, Setting};
 use crate::store::{SNAPSHOTS_KEPT, Store};
 
@@ -256,10 +256,23 @@ impl<'a> World<'a> {
         let is_running =
             self.rest_ms > 0 || !self.model.completed_ms.contains_key(&self.script.steps);
         let is_excused = self.has_warning && self.script.copies_best;
-        if is_running && !is_excused && now_ms > self.excused_until_ms.max(*since_ms) + limit_ms {
-            return Err(Violation::Late(format!("step {step} waits since {since_ms} ms")));
+        let is_late = now_ms > self.excused_until_ms.max(*since_ms) + limit_ms;
+        if is_running && !is_excused && is_late && !self.is_storing_result() {
+            return Err(Violation::Late(format!(
+                "step {step} waits from {since_ms} to {now_ms} ms"
+            )));
         }
         self.check_end()
+    }
+
+    /// The last snapshot has the whole log, so it needs more time.
+    fn is_storing_result(&self) -> bool {
+        let Some(last_ms) = self.model.completed_ms.get(&self.script.steps) else { return false };
+        let end_ms = last_ms + self.rest_ms;
+        let log = self.model.disk.nodes.get(LOG).and_then(|node| node.entry.file_bytes());
+        let log_ms = log.unwrap_or_default() / self.setting.link_bytes_per_ms;
+        let until_ms = end_ms.max(self.excused_until_ms) + self.bound_ms() + log_ms;
+        (end_ms..until_ms).contains(&self.now_ms)
     }
 
     /// Whether rank 0 may copy a checkpoint that the others overwrite before it is stored.

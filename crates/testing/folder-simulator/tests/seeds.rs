@@ -14,6 +14,20 @@ fn no_program_breaks_an_invariant() {
     assert!(completed > 380, "only {completed} jobs have completed");
 }
 
+#[cfg(not(feature = "mutants"))]
+#[test]
+fn rare_cases_keep_the_invariants() {
+    for (seed, case) in [
+        (974_927_105, "a kill while a folder with its marker is copied"),
+        (974_952_149, "the same with a named marker"),
+        (974_933_798, "a member's part is deleted before it has answered"),
+        (974_957_576, "shared storage has only an older and an unfinished checkpoint"),
+        (974_961_145, "a kill while a large log is uploaded"),
+    ] {
+        assert_eq!(run(seed, None).violation, None, "{case}");
+    }
+}
+
 #[cfg(feature = "mutants")]
 #[test]
 fn each_planted_bug_breaks_its_invariant() {

@@ -210,9 +210,8 @@ impl Coordinator {
             return None;
         }
         let listings = self.gang.listings(|report| Some(&report.listing))?;
-        let mut draft = self.basis(self.gang.has_succeeded()).draft(&listings);
+        let draft = self.basis(self.gang.has_succeeded()).draft(&listings);
         self.plan_mut().seen = self.gang.seen();
-        self.plan_mut().remnants = std::mem::take(&mut draft.remnants);
         self.draft = Some(draft);
         let is_missing =
             self.stored.newest.is_none() && listings.values().all(|it| it.written.is_empty());
@@ -223,6 +222,14 @@ impl Coordinator {
         let has_variants =
             |path: &str| self.given.entries.get(path).is_some_and(|it| !it.variants.is_empty());
         hazards::outdated_read(&listings, has_variants)
+    }
+
+    /// Don't call it while answers are open. They must still show the parts that a member has of
+    /// the ordered saves.
+    fn name_remnants(&mut self) {
+        if let Some(remnants) = self.draft.as_ref().map(|draft| draft.remnants.clone()) {
+            self.plan_mut().remnants = remnants;
+        }
     }
 
     /// Orders the next snapshot, if one is due.
@@ -238,6 +245,7 @@ impl Coordinator {
         if let Some(reason) = self.update() {
             return self.refuse(reason);
         }
+        self.name_remnants();
         if now_ms < self.paused_until_ms {
             return Vec::new();
         }
@@ -326,7 +334,8 @@ impl Coordinator {
             return self.refuse(reason);
         }
         let need = self.ordered.as_ref().map_or(Need::None, |ordered| ordered.draft.need);
-        let is_urgent = |draft: &Draft| draft.need == Need::Checkpoint || self.gang.has_succeeded();
+        let has_ended = self.gang.has_succeeded() || self.gang.first_interrupted.is_some();
+        let is_urgent = |draft: &Draft| draft.need == Need::Checkpoint || has_ended;
         if need == Need::Backlog && self.draft.as_ref().is_some_and(is_urgent) {
             self.abandon_order();
             return self.watch(now_ms);
@@ -340,7 +349,10 @@ impl Coordinator {
                     Need::None | Need::Backlog | Need::News => Vec::new(),
                 }
             }
-            Some(true) => self.commit_if_uploaded(now_ms),
+            Some(true) => {
+                self.name_remnants();
+                self.commit_if_uploaded(now_ms)
+            }
         }
     }
 

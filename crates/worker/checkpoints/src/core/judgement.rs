@@ -11,7 +11,7 @@ use super::rules::Rules;
 use super::teams::Teams;
 use super::verdict::Judge;
 use super::version::{Version, Versions};
-use super::{names, paths};
+use super::{names, partial_copies, paths};
 
 pub(super) struct Judged<'a> {
     pub(super) save: Save<'a>,
@@ -70,12 +70,16 @@ impl<'a> Judgement<'a> {
         let teams = Teams::new(given, listings);
         let saves_single_files = saves_single_files(&saves, listings);
         let candidates = Candidate::of_all(&saves, rules);
+        let partial_copies = partial_copies::find(&saves);
         let judge = |(save, candidate): (Save<'a>, _)| {
             let judge = Judge { save: &save, rules, teams: &teams, saves_single_files };
             let verdict = match save.data.iter().any(|(_, version)| version.is_unstored) {
                 false => Ok(()),
                 true if rules.is_private && !save.data.iter().any(|(_, it)| it.is_new()) => Ok(()),
                 true if is_final => final_verdict(judge.check_members()),
+                true if partial_copies.contains(&save.place) => {
+                    judge.verdict().and_then(|()| judge.check_quiet())
+                }
                 true => judge.verdict(),
             };
             Judged { save, candidate, verdict }

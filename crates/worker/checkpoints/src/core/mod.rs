@@ -31,6 +31,7 @@ pub mod messages;
 mod moves;
 pub mod names;
 mod part;
+mod partial_copies;
 mod partition;
 pub mod paths;
 pub mod record;

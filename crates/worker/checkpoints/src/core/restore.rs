@@ -219,7 +219,20 @@ fn of_shared_storage(disk: &mut dyn Disk, given: &Manifest, rules: &Rules) -> io
     let mut tracker = Tracker::start(disk, given, rules)?;
     let listings: Listings = BTreeMap::from([(0, tracker.first_look(disk)?.clone())]);
     let found = Basis { given, stored: given, rules, is_final: false }.all_complete(&listings);
-    Ok(with_choice(found, given, rules))
+    let is_rotated = was_rotated_away(given, &found, tracker.present());
+    Ok(if is_rotated { given.clone() } else { with_choice(found, given, rules) })
+}
+
+/// Whether the program has deleted the newest stored checkpoint for a later one, and none of those
+/// is known to be complete. An older one that it has left must not take its place.
+fn was_rotated_away(given: &Manifest, found: &Manifest, present: &Entries) -> bool {
+    let Some(newest) = given.newest.as_deref() else { return false };
+    let is_later = |path: &String| {
+        names::series(path) == names::series(newest) && names::steps(path) > names::steps(newest)
+    };
+    !present.contains_key(newest)
+        && present.keys().any(is_later)
+        && !found.entries.keys().any(is_later)
 }
 
 /// Returns `found` if a program can resume from it as well as from `given`.

@@ -99,7 +99,7 @@ impl<'a> Judge<'a> {
         Ok(())
     }
 
-    fn check_quiet(&self) -> Verdict {
+    pub(super) fn check_quiet(&self) -> Verdict {
         match self.new_files().find(|(_, version)| !version.is_quiet()) {
             Some((path, _)) => Err(Incomplete::NotQuiet(path.to_owned())),
             None => Ok(()),
