@@ -76,7 +76,11 @@ impl World {
                 Kind::resume_job(command)
             }
             (_, false, _) => match pipeline {
-                Some(pipeline) => resume(pipeline, 0, 0),
+                Some(pipeline) => {
+                    // The step behind a training that has gone on runs again.
+                    self.checks.training.interrupted.insert(pipeline.clone());
+                    resume(pipeline, 0, 0)
+                }
                 None => resume(job_id, if self.rng.chance(500) { scenario.rounds } else { 0 }, 0),
             },
         })
