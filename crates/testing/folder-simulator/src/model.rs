@@ -43,6 +43,8 @@ pub(crate) struct Model {
     pub(crate) completed_ms: BTreeMap<u64, u64>,
     /// The step of the newest stored checkpoint.
     pub(crate) stored_step: u64,
+    /// The attempt that has saved it.
+    stored_attempt: u32,
     pub(crate) largest_bytes: u64,
 }
 
@@ -122,15 +124,14 @@ impl Model {
     pub(crate) fn check_snapshot(&mut self, manifest: &Manifest, store: &Store) -> Checked {
         let saves = saves_in(manifest, store);
         saves.iter().try_for_each(|(top, save)| self.check_completed(top, save))?;
-        let named = manifest
-            .newest
-            .as_ref()
-            .and_then(|newest| saves.get(top_of(newest)))
-            .map_or(0, step_of);
-        let states = saves.iter().filter(|(top, _)| *top != BEST);
         let order = |save: &Save| save.first().map(|(_, tag)| (tag.attempt, tag.step));
+        let named = manifest.newest.as_ref().and_then(|newest| saves.get(top_of(newest)));
+        let (attempt, named) = named.and_then(order).unwrap_or_default();
+        let states = saves.iter().filter(|(top, _)| *top != BEST);
         let newest = states.filter_map(|(_, save)| order(save)).max().unwrap_or_default().1;
-        if named < newest.max(self.stored_step) {
+        // An attempt may have begun again beside the later steps of an earlier one.
+        let goes_back = named < self.stored_step && attempt <= self.stored_attempt;
+        if named < newest || goes_back {
             let why = format!(
                 "{:?} has step {named}, after {newest} and {}",
                 manifest.newest, self.stored_step
@@ -138,6 +139,7 @@ impl Model {
             return Err(Violation::NotNewest(why));
         }
         self.stored_step = named;
+        self.stored_attempt = attempt;
         Ok(())
     }
 

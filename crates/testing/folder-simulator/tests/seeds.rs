@@ -20,6 +20,10 @@ fn rare_cases_keep_the_invariants() {
     for (seed, case) in [
         (974_927_105, "a kill while a folder with its marker is copied"),
         (974_952_149, "the same with a named marker"),
+        (974_983_143, "the same when only the marker is copied"),
+        (974_977_221, "a save has the size and the time of a leftover"),
+        (975_000_364, "a save replaces the leftover of an earlier attempt"),
+        (975_012_780, "the best model is a copy of a checkpoint that is gone"),
         (974_933_798, "a member's part is deleted before it has answered"),
         (974_957_576, "shared storage has only an older and an unfinished checkpoint"),
         (974_961_145, "a kill while a large log is uploaded"),

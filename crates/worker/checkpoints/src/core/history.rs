@@ -42,7 +42,9 @@ impl History {
 
     pub(super) fn note_write(&mut self, path: &str) {
         // An evaluation may write to an old checkpoint again. Its step says that it stays old.
-        let old = self.present.get(path).filter(|_| names::has_steps(path)).map(|past| past.born);
+        // What an earlier attempt has left unstored is only in the way of a new save.
+        let known = self.present.get(path).filter(|past| past.writes > 0 || past.is_restored);
+        let old = known.filter(|_| names::has_steps(path)).map(|past| past.born);
         let born = old.filter(|born| *born > 0).unwrap_or_else(|| self.tick());
         self.put(path, born);
     }

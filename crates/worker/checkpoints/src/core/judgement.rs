@@ -71,12 +71,12 @@ impl<'a> Judgement<'a> {
         let saves_single_files = saves_single_files(&saves, listings);
         let candidates = Candidate::of_all(&saves, rules);
         let partial_copies = partial_copies::find(&saves);
-        let judge = |(save, candidate): (Save<'a>, _)| {
+        let judge = |(save, candidate): (Save<'a>, Option<Candidate>)| {
             let judge = Judge { save: &save, rules, teams: &teams, saves_single_files };
             let verdict = match save.data.iter().any(|(_, version)| version.is_unstored) {
                 false => Ok(()),
                 true if rules.is_private && !save.data.iter().any(|(_, it)| it.is_new()) => Ok(()),
-                true if is_final => final_verdict(judge.check_members()),
+                true if is_final => final_verdict(judge.check_members(), candidate.as_ref()),
                 true if partial_copies.contains(&save.place) => {
                     judge.verdict().and_then(|()| judge.check_quiet())
                 }
@@ -166,9 +166,15 @@ fn has_later_file<'a, 'b: 'a>(
     files.any(|(_, other)| other.is_written() && other.follows(version))
 }
 
-/// What the program has left is its result, unless a part of it is on no disk.
-fn final_verdict(members: Verdict) -> Verdict {
-    members.or_else(|why| if matches!(why, Incomplete::Elsewhere(..)) { Err(why) } else { Ok(()) })
+/// What the program has left is its result, unless a part of it is on no disk. A best model that
+/// lacks a member is the copy of a checkpoint that is gone.
+fn final_verdict(members: Verdict, candidate: Option<&Candidate>) -> Verdict {
+    let is_byproduct = candidate.is_some_and(|it| it.class.is_byproduct());
+    match members {
+        Err(Incomplete::Elsewhere(..)) => members,
+        Err(Incomplete::LacksMember(..)) if is_byproduct => members,
+        _ => Ok(()),
+    }
 }
 
 /// A program that saves twice without touching another loose file needs no other. It may overwrite

@@ -244,7 +244,11 @@ impl Tracker {
                 continue;
             }
             let past = self.history.present.get(path);
-            let has_other_content = before.get(path).is_none_or(|old| !is_restored(entry, old));
+            // A new save may have the size and the mtime of the leftover that it replaces.
+            let was_leftover =
+                self.listing.written.get(path).is_some_and(|it| it.signs.is_inherited);
+            let has_other_content =
+                was_leftover || before.get(path).is_none_or(|old| !is_restored(entry, old));
             let listed = self.listing.written.get(path).filter(|it| !it.signs.is_open);
             let had_event = past.is_some_and(|past| match listed {
                 Some(listed) => is_other_past(listed, past),
