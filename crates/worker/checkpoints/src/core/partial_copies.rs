@@ -25,7 +25,18 @@ pub(super) fn find(saves: &[Save<'_>]) -> BTreeSet<Place> {
         let partial = twins.into_values().filter(|copy| lacks_a_file_of(source, copy));
         found.extend(partial.map(|copy| copy.place.clone()));
     }
+    found.extend(saves.iter().filter(|it| has_only_marker(it, saves)).map(|it| it.place.clone()));
     found
+}
+
+/// A marker that is copied first hasn't got its old time yet, so only its name shows the source.
+fn has_only_marker(copy: &Save<'_>, saves: &[Save<'_>]) -> bool {
+    let [(own, version)] = copy.data[..] else { return false };
+    let has_name =
+        |save: &&Save<'_>| save.data.iter().any(|(path, _)| paths::name(path) == paths::name(own));
+    version.is_new()
+        && !names::has_weights(own)
+        && saves.iter().filter(has_name).any(|source| lacks_a_file_of(source, copy))
 }
 
 fn likeness((path, version): File<'_>) -> Likeness<'_> {

@@ -113,8 +113,7 @@ impl<'a> Judge<'a> {
         let is_backdated = |marker: &&Version| {
             marker.entry().changed_ns.saturating_sub(marker.entry().modified_ns) > BACKDATED_NS
         };
-        let is_alone = self.save.data.len() == markers.len();
-        let mut is_proven = !is_alone && !markers.iter().any(is_backdated);
+        let mut is_proven = !markers.iter().any(is_backdated);
         let written = self.new_files().filter(|(_, version)| version.source != Source::Snapshot);
         for file in written.filter(|(path, _)| is_covered(path)) {
             let own = markers.iter().filter(|marker| marker.writer() == file.1.writer());
