@@ -9,7 +9,7 @@ use raftgrid_checkpoints::core::paths;
 
 const NS_PER_MS: i64 = 1_000_000;
 
-/// The content of a file: who has written it, and whether to its end.
+/// Stands for a file's content. It names the writer, and says whether the file is complete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Tag {
     /// 0 for a person.

@@ -18,7 +18,7 @@ pub const LAST_ORDERS_MAX: u32 = 3;
 pub const BACKDATED_NS: i64 = 1_000_000_000;
 /// A file up to this size may name the newest checkpoint, but doesn't hold a model.
 pub const POINTER_BYTES_MAX: u64 = 4 << 10;
-/// Bytes of growing logs that travel with a new checkpoint. As many of older checkpoints do.
+/// A new checkpoint's upload includes at most this many bytes each of logs and of older saves.
 pub const BACKLOG_BYTES: u64 = 4 << 20;
 /// Bytes of a chunk. A file is stored as chunks, and equal chunks are stored once.
 pub const CHUNK_BYTES: u64 = 64 << 20;

@@ -15,7 +15,7 @@ _PACKAGE = Path(__file__).parents[1]
 
 
 def check_loops() -> None:
-    """Finds loops whose results would depend on a crash."""
+    """Refuses the script if a crash would change the result of a loop."""
     classes = _classes()
     for name, tree in _files():
         if loop := own_resume.find(tree):

@@ -71,7 +71,7 @@ class Definitions:
         return self._functions.get(callee) or self._methods.get(callee)
 
     def loop_method(self, loop: ast.stmt) -> Optional[str]:
-        """Returns the one of `syntax.LOOPS` whose items a loop takes."""
+        """Returns the method of `syntax.LOOPS` that a loop iterates over."""
         if not isinstance(loop, ast.For):
             return None
         sources = [loop.iter, *filter(None, map(self._loops.get, syntax.paths(loop.iter)))]

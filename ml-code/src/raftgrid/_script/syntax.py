@@ -6,7 +6,7 @@ import ast
 from typing import Iterator, Optional
 
 LOOPS = ("batches", "epochs", "rounds")
-"""The methods whose loops a new process begins in the middle."""
+"""After a crash, a loop over one of these methods begins in the middle."""
 
 
 def callee(call: ast.Call) -> str:

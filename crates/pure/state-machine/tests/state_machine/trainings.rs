@@ -181,7 +181,7 @@ fn a_training_fails_after_its_time_limit() {
     assert_eq!(world.job("job").phase, JobPhase::JOB_FAILED);
 }
 
-/// Returns a completed pipeline of the newest cluster version, whose training has had one round.
+/// Returns a completed pipeline of the newest cluster version. Its training has one round.
 fn completed_pipeline() -> World {
     let mut world = pipeline(|train| train.rounds = 1);
     world.raise_version();

@@ -105,7 +105,7 @@ impl Checkpoints {
         })
     }
 
-    /// Fails a job whose last model can't be made. `gridctl job resume` tries it again.
+    /// Fails the job if its last model can't be made. `gridctl job resume` tries it again.
     fn count_last_attempt(
         &self,
         job_id: &str,

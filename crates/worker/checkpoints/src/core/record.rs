@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::listing::{Entries, Entry, Kind};
 
-/// Who has written a file.
+/// The writer of a file, as far as the record knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Author {
     /// A restore, or any process while an attempt ran.

@@ -1,5 +1,5 @@
-//! Decides which steps of a resumed pipeline run again: those that have failed, those whose code or
-//! inputs have changed, and all that depend on these.
+//! Decides which steps of a resumed pipeline run again. A step does if it has failed, if its code
+//! or inputs have changed, or if it depends on such a step.
 
 use std::collections::BTreeSet;
 

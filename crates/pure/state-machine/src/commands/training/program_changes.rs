@@ -47,8 +47,8 @@ pub(crate) fn apply(
     Ok(())
 }
 
-/// Call it when a resume has written the job. A sum of the old program's offers may be under way,
-/// and would commit steps whose states the new program can't compute.
+/// Call it when a resume has written the job. A sum of the old program's offers may be under way.
+/// It must not commit, because the new program can't compute the states of those steps.
 pub(crate) fn withdraw_offers(machine: &mut Machine<'_>, job_row: &JobRow) -> Result<(), Fault> {
     if job_row.program_position != machine.position.get() || !machine.has_version(WHOLE_RESULTS) {
         return Ok(());
