@@ -262,6 +262,18 @@ fn the_outputs_of_a_deleted_task_are_deleted() {
 }
 
 #[test]
+fn the_output_of_a_task_that_was_deleted_during_the_upload_is_refused() {
+    let mut world = World::with_nodes();
+    world.raise_version();
+    world.ok(submit("a", |_| ()));
+    let sequence = world.row("a").sequence;
+    let id = world.ok(begin("", "output", "a/outputs/loss.png", "late")).number;
+    world.end("a", TaskStatus::COMPLETED);
+    world.ok(delete_ended(Vec::new(), vec![sequence]));
+    world.must(commit_artifact(id, "late"), Outcome::NOT_FOUND);
+}
+
+#[test]
 fn the_checkpoints_of_a_deleted_task_are_deleted_with_their_keys() {
     let mut world = World::with_nodes();
     let [deleted, kept] = ["a", "a/b"].map(|task_id| {

@@ -8,6 +8,7 @@ use raftgrid_proto::checkpoints::{CHUNK_KIND, SNAPSHOT_KIND};
 use raftgrid_proto::erasure_code::CODE_PLAIN_COPIES;
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, ID_BYTES_MAX};
+use raftgrid_proto::outputs;
 use raftgrid_proto::v1::{
     AddReceipts, ArtifactRow, ArtifactState, BeginArtifact, CommandReply, CommitArtifact, Lineage,
     MemberRow, Outcome, Receipt,
@@ -26,6 +27,7 @@ use crate::read;
 use crate::reply::{invalid, precondition, refuse};
 use crate::tables::{ArtifactTable, fragment_bytes};
 use crate::text_limits::{check_bytes, check_digest};
+use crate::versions::WHOLE_RESULTS;
 
 pub(crate) fn begin(machine: &mut Machine<'_>, command: &BeginArtifact) -> Handled {
     if !command.name.is_empty() {
@@ -429,6 +431,7 @@ pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitArtifact) -> Han
     if row.state == ArtifactState::ARTIFACT_BEGUN {
         // Another group may have taken the name since the upload began.
         groups::check_name(machine, group_of(&row.principal), &row.name)?;
+        check_task_exists(machine, &row)?;
         if let Some(other) = find_by_name(machine, &row.name)?
             .filter(|it| it.artifact_id != id && it.digest == row.digest)
         {
@@ -441,6 +444,20 @@ pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitArtifact) -> Han
     }
     let row = commit_by_receipts(machine, row, command.get_receipts())?;
     commit_reply(&row, machine.ok())
+}
+
+/// Refuses the output of a task that was deleted while its process still ran, because nothing would
+/// ever delete it. With tokens, that process has lost its access already.
+fn check_task_exists(machine: &Machine<'_>, row: &ArtifactRow) -> Result<(), Fault> {
+    let is_of_worker = row.kind == OUTPUT_KIND && machine.is_trusted();
+    if is_of_worker
+        && machine.has_version(WHOLE_RESULTS)
+        && let Some((task_id, _)) = outputs::split(&row.name)
+        && read::task_by_id(&machine.rows, task_id)?.is_none()
+    {
+        return Err(refuse(Outcome::NOT_FOUND, format!("task {task_id} no longer exists")));
+    }
+    Ok(())
 }
 
 /// Adds the artifact to the reply, and the version of the name that it was begun with.
