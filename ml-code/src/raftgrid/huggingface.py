@@ -25,6 +25,7 @@ from transformers.trainer import TRAINER_STATE_NAME
 from transformers.trainer_callback import ExportableState
 from transformers.trainer_utils import has_length
 
+from ._script import checks
 from .optimizer import Optimizer
 from .pytorch._cursor import Cursor
 from .pytorch._messages import Kind
@@ -214,6 +215,8 @@ class TrainerRun(Shard, TrainerCallback):
                 f"the Trainer begins at step {state.global_step}, which isn't that of the job: "
                 "call trainer.train(resume_from_checkpoint=run.checkpoint), and only once"
             )
+        with self._refusals():
+            checks.check_hooks([self._host, *self._host.callback_handler.callbacks])
         self._loader = objects["train_dataloader"]
         self._check_seed(args.seed, "pass it to TrainingArguments as `seed`")
         self._trainer.island.fix_order_of_sums(self._host.model_wrapped)

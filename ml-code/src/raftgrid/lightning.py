@@ -29,6 +29,7 @@ from lightning.pytorch.strategies import DeepSpeedStrategy, FSDPStrategy
 from torch.utils.data import DataLoader, RandomSampler, SequentialSampler
 from torch.utils.data.distributed import DistributedSampler
 
+from ._script import checks
 from ._tensors import torch_module
 from .optimizer import Optimizer
 from .pytorch import _data, _parts, _settings
@@ -229,6 +230,8 @@ class Rounds(Shard, Callback):
         if set(pl_module.parameters()).isdisjoint(self._declared.modules["model"].parameters()):
             self._refuse("fit has another module than Rounds: pass the same one to both")
         self._check_seed(int(os.environ.get("PL_GLOBAL_SEED", "0")), "pass it to seed_everything")
+        with self._refusals():
+            checks.check_hooks([pl_module, *trainer.callbacks])
         self._host = trainer
         while self._early_loaders:
             loader = self._early_loaders.pop()

@@ -6,6 +6,7 @@ pytest.importorskip("torch")
 
 import copy
 import os
+import sys
 from functools import partial
 from pathlib import Path
 
@@ -289,3 +290,28 @@ def test_a_folder_with_the_time_in_its_name_keeps_the_best_model(jobs, script, o
     original = jobs.original(with_new_name)
     torch.testing.assert_close(*(torch.load(it / "final.pt") for it in (folder, original)))
     assert "False" not in (folder / "best.txt").read_text()
+
+
+KEEPER = """
+class Keeper(Base):
+    best = 9
+    def on_epoch_end(self, *_, **__):
+        if score() < self.best:
+            self.best = score()
+            torch.save(self.best, "best.pt")
+"""
+
+
+@pytest.mark.parametrize("script", [trainer_script, lightning_script])
+def test_a_callback_that_would_forget_its_best_is_refused(jobs, tmp_path, script):
+    def with_keeper(ported):
+        main = sys.modules["__main__"]  # only in this fork
+        main.__file__ = str(tmp_path / "train.py")
+        main.Base = TrainerCallback if script is trainer_script else lightning.Callback
+        exec(KEEPER, vars(main))
+        script.EarlyStopping = script.EarlyStoppingCallback = lambda *_, **__: main.Keeper()
+        script.script(ported, epochs=1)
+
+    (tmp_path / "train.py").write_text(KEEPER)
+    with pytest.raises(RaftgridError, match="train.py, line 3: a crash would reset `self.best`"):
+        jobs.port(with_keeper, 1)

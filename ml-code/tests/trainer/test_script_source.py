@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftgrid._script import lost_variables, own_resume, schedulers
+from raftgrid._script import hooks, lost_variables, own_resume, schedulers
 
 ROOT = Path(__file__).resolve().parents[3]
 EPOCHS = """
@@ -172,6 +172,70 @@ def test_an_own_resume_is_found_unless_it_needs_an_option(start, is_refused):
 )
 def test_a_scheduler_is_found_if_only_it_knows_its_step(source, has_state):
     assert (schedulers.find(ast.parse(source)) is not None) == has_state
+
+
+KEEPER = """
+class Keeper(Callback):
+    def __init__(self):
+        self.best = 0
+    def on_evaluate(self, args, state, control, metrics):
+        if metrics["accuracy"] > self.best:
+            self.best = metrics["accuracy"]
+            {}
+"""
+SAVING_KEEPER = KEEPER.format("model.save_pretrained('best')")
+PATIENT = """
+class Patient(LightningModule):
+    best: float = 9
+    def on_train_start(self):
+        self.waited = 0
+    def on_validation_epoch_end(self):
+        self.waited = 0 if self.loss < self.best else self.waited + 1
+        self.best = min(self.best, self.loss)
+        self.trainer.should_stop = self.waited > 3
+"""
+COLLECTOR = """
+class Collector(LightningModule):
+    def __init__(self):
+        self.rows = []
+    def validation_step(self, batch):
+        self.rows.append(self(batch))
+    def on_validation_epoch_end(self):
+        torch.save(self.rows, "rows.pt")
+        self.rows.clear()
+"""
+REPORTER = """
+highest = 0
+class Reporter(Callback):
+    def on_evaluate(self, metrics):
+        global highest
+        highest = max(highest, metrics["accuracy"])
+    def on_train_end(self):
+        json.dump(highest, open("result.json", "w"))
+"""
+
+
+@pytest.mark.parametrize(
+    "name, source",
+    [
+        ("self.best", SAVING_KEEPER),
+        ("self.best", KEEPER.format("control.should_save = True")),
+        ("self.best", SAVING_KEEPER + "    def state_dict(self): return {'other': self.other}"),
+        ("self.best", PATIENT),
+        ("highest", REPORTER),
+        (None, KEEPER.format("print('a new record')")),
+        (None, SAVING_KEEPER + "    def state_dict(self): return {'best': self.best}"),
+        (None, SAVING_KEEPER + "    def state(self): return {'attributes': vars(self)}"),
+        (None, SAVING_KEEPER.replace("self.best", "run.state['best']")),
+        (None, SAVING_KEEPER.replace("self.best = 0", "self.register_buffer('best', zero)")),
+        (None, SAVING_KEEPER.replace("on_evaluate", "on_test_end")),
+        (None, COLLECTOR),
+    ],
+)
+def test_the_hooks_of_a_framework_count_as_a_loop(name, source):
+    tree = ast.parse(source)
+    found = lost_variables.find_in_hooks(tree, hooks.of_object(tree.body[-1:]))
+    assert (found and found.variable.name) == name
 
 
 def documented_programs():

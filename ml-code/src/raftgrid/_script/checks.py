@@ -6,10 +6,10 @@ import ast
 import sys
 from functools import lru_cache
 from pathlib import Path
-from typing import Iterator, List, Tuple
+from typing import Iterable, Iterator, List, Tuple
 
 from ..errors import ScriptRefused
-from . import lost_variables, own_resume, schedulers, syntax
+from . import hooks, lost_variables, own_resume, schedulers, syntax
 
 _PACKAGE = Path(__file__).parents[1]
 
@@ -25,11 +25,40 @@ def check_loops() -> None:
                 "the script's own resume"
             )
         if found := lost_variables.find(tree, classes):
-            lost = found.variable
-            raise ScriptRefused(
-                f"{name}, line {lost.line}: a crash would reset `{lost.name}`, and line "
-                f"{found.line} depends on it: {lost.cure}"
-            )
+            raise _refusal(name, found)
+
+
+def check_hooks(objects: Iterable[object]) -> None:
+    """Refuses the script if a crash would change what the hooks of a callback or a module do."""
+    imported = _classes()
+    trees = {path: ast.parse(source) for path, source in _sources()}
+    for each in objects:
+        for path, tree in trees.items():
+            own = hooks.of_object(_classes_of(each, path, tree))
+            if own.repeated and (found := lost_variables.find_in_hooks(tree, own, imported)):
+                raise _refusal(path.name, found)
+
+
+def _classes_of(instance: object, path: Path, tree: ast.Module) -> List[ast.ClassDef]:
+    """Returns the classes of an object that this file defines, the bases first."""
+    defined = {it.name: it for it in ast.walk(tree) if isinstance(it, ast.ClassDef)}
+    return [
+        defined[each.__name__]
+        for each in reversed(type(instance).__mro__)
+        if each.__name__ in defined and _file_of(each.__module__) == path
+    ]
+
+
+def _file_of(module: str) -> Path:
+    return Path(getattr(sys.modules.get(module), "__file__", None) or "")
+
+
+def _refusal(file: str, found: lost_variables.Finding) -> ScriptRefused:
+    lost = found.variable
+    return ScriptRefused(
+        f"{file}, line {lost.line}: a crash would reset `{lost.name}`, and line {found.line} "
+        f"depends on it: {lost.cure}"
+    )
 
 
 def check_has_no_scheduler(is_optimizer_marked: bool) -> None:
@@ -68,9 +97,9 @@ def _check_loads(file: str, loop: ast.For) -> None:
 
 def _files() -> Iterator[Tuple[str, ast.Module]]:
     """Yields those with a loop of ours."""
-    for name, source in _sources():
+    for path, source in _sources():
         if any(f".{method}(".encode() in source for method in syntax.LOOPS):
-            yield name, ast.parse(source)
+            yield path.name, ast.parse(source)
 
 
 def _classes() -> List[ast.ClassDef]:
@@ -79,7 +108,7 @@ def _classes() -> List[ast.ClassDef]:
     return [it for tree in trees for it in tree.body if isinstance(it, ast.ClassDef)]
 
 
-def _sources() -> Iterator[Tuple[str, bytes]]:
+def _sources() -> Iterator[Tuple[Path, bytes]]:
     """Yields the script, and the modules that it has imported from its folder."""
     script = getattr(sys.modules["__main__"], "__file__", None)
     if script is None:
@@ -91,7 +120,7 @@ def _sources() -> Iterator[Tuple[str, bytes]]:
         if path is None or "site-packages" in path.parts or path.is_relative_to(_PACKAGE):
             continue
         if path.resolve().is_relative_to(folder) and path.is_file():
-            yield path.name, path.read_bytes()
+            yield path, path.read_bytes()
 
 
 def _is_plain(module: object) -> bool:

@@ -11,6 +11,7 @@ _WRITERS = re.compile(
     r"save\w*|\w+_save|dump|write|write_(text|bytes)|write(rows?|lines)|export|tofile"
     r"|to_(csv|json|parquet|pickle)|copy(2|file|tree)|push_to_hub|result"
 )
+_CONTROLS = re.compile(r".+\.(lr|should_(stop|training_stop|save))")
 _TERMINALS = re.compile(r"std(out|err)|tqdm|bar|progress")
 
 
@@ -26,6 +27,11 @@ def decides_result(call: ast.Call) -> bool:
     if _WRITERS.fullmatch(name):
         return not _TERMINALS.search(callee)
     return name in ("load_state_dict", "sync", "stop") or callee in ("shutil.copy", "shutil.move")
+
+
+def steers_training(variable: str) -> bool:
+    """Returns whether it is a learning rate, or tells a framework to stop or to save."""
+    return _CONTROLS.fullmatch(variable) is not None
 
 
 def ends_in_failure(statements: list[ast.stmt]) -> bool:

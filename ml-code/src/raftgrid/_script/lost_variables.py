@@ -14,7 +14,8 @@ from typing import Iterable, List, NamedTuple, Optional, Set
 from .._common.limits import SOURCE_STEPS_MAX
 from . import effects, syntax
 from .definitions import Definitions, changes_itself
-from .variables import Lost, Variables
+from .hooks import Hooks
+from .variables import HOOKS, Lost, Variables
 
 _ADDING = ("append", "extend", "add", "appendleft", "insert")
 _CONTAINERS = ("list", "dict", "set", "defaultdict", "deque", "Counter", "OrderedDict")
@@ -35,6 +36,18 @@ def find(tree: ast.Module, imported: Iterable[ast.ClassDef] = ()) -> Optional[Fi
         is_constructor = function.name == "__init__"
         if is_constructor or (function not in walk.called and definitions.has_loop(function)):
             walk.call(function, {})
+    return walk.finding
+
+
+def find_in_hooks(
+    tree: ast.Module, hooks: Hooks, imported: Iterable[ast.ClassDef] = ()
+) -> Optional[Finding]:
+    """tree: the file with the hooks, for its global variables and its functions."""
+    definitions = Definitions(tree, imported)
+    definitions.restored.update(hooks.saved)
+    walk = _Walk(definitions)
+    walk.run([it for it in tree.body if isinstance(it, (ast.Assign, ast.AnnAssign))])
+    walk.run_hooks(hooks)
     return walk.finding
 
 
@@ -63,6 +76,17 @@ class _Walk:
             self._steps += 1
             if self.finding is None and self._steps < SOURCE_STEPS_MAX:
                 self._statement(statement)
+
+    def run_hooks(self, hooks: Hooks) -> None:
+        self.run(hooks.defaults)
+        self._call_all(hooks.first)
+        with self._variables.finding_carried(HOOKS, ()):
+            self._call_all(hooks.repeated)
+        self._call_all([*hooks.repeated, *hooks.last])
+
+    def _call_all(self, methods: Iterable[ast.FunctionDef]) -> None:
+        for method in methods:
+            self.call(method, {})
 
     def _statement(self, node: ast.stmt) -> None:
         if isinstance(node, (ast.Assign, ast.AnnAssign, ast.AugAssign)):
@@ -106,7 +130,7 @@ class _Walk:
                 own = value.elts[at] if is_pairwise and isinstance(value, ast.Tuple) else None
                 self._assign(each, self._value(own) if own else lost, own)
         elif name is not None:
-            if name.endswith(".lr"):
+            if effects.steers_training(name):
                 self._decide(target, lost)
             tests: List[ast.expr] = [it.test for it in self._conditions]
             if isinstance(value, ast.Call) and syntax.callee(value) in ("max", "min"):

@@ -9,6 +9,9 @@ from typing import Container, Dict, Iterator, List, NamedTuple, Optional, Set, T
 from . import syntax
 from .definitions import Definitions, local_names
 
+HOOKS = "hooks"
+"""Stands for the method of a loop that a framework runs."""
+
 _Key = Tuple[Optional[ast.FunctionDef], str]
 """The function that has a variable, and its path."""
 
@@ -117,7 +120,8 @@ class Variables:
         for write in self._writes[first:]:
             name = write.key[1]
             # A trainer of `job.rounds()` restores no files, so its logs may be of one attempt.
-            counts = write.decides_itself or method != "rounds"
+            # Hooks often collect values that another hook empties, in an order that we don't know.
+            counts = write.decides_itself or method not in ("rounds", HOOKS)
             if counts and name not in exempt and (binding := self._earlier_binding(write)):
                 self.lost.setdefault(write.key, Lost(name, binding.line, _cure(name, method)))
 
