@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use protobuf::Message;
 use raftgrid_proto::v1::{Command, Command_oneof_kind, CommandReply, Outcome, Precondition};
-use raftgrid_state_machine::{frees_space, precondition};
+use raftgrid_state_machine::{is_allowed_when_full, precondition};
 
 use crate::limits::{
     BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, PROPOSAL_ANSWER_MS, PROPOSALS_MAX, RETRY_PAUSE_MS,
@@ -243,8 +243,9 @@ impl Outbox {
             add_precondition(view, &subject, &mut command);
             let size = command.compute_size() as usize;
             // A full disk refuses a whole proposal, unless all of its commands free space.
-            let differs =
-                commands.last().is_some_and(|last| frees_space(last) != frees_space(&command));
+            let differs = commands
+                .last()
+                .is_some_and(|last| is_allowed_when_full(last) != is_allowed_when_full(&command));
             if differs
                 || commands.len() == BATCH_COMMANDS_MAX
                 || (!commands.is_empty() && bytes + size > BATCH_BYTES_MAX)

@@ -4,9 +4,9 @@ use raftgrid_proto::v1::{Command, Command_oneof_kind as Kind};
 
 use crate::commands::has_puts;
 
-/// Returns whether the command helps to free space. A full replica can be replaced, so changes of
-/// members count, too. So does a job's warning, which tells its user that space is needed.
-pub fn frees_space(command: &Command) -> bool {
+/// Returns whether the command frees space, replaces a full replica, or tells a job's user that
+/// space is needed.
+pub fn is_allowed_when_full(command: &Command) -> bool {
     let frees_keys = command.has_kv_txn() && !has_puts(command.get_kv_txn().get_request());
     let is_warning = command.get_update_checkpoints().get_update().has_warning();
     frees_keys

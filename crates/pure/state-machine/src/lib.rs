@@ -76,7 +76,7 @@ pub use commands::{
     minimum_version, report_digest, required_inputs_of_job, required_inputs_of_task,
     tasks_of_element,
 };
-pub use disk_space::frees_space;
+pub use disk_space::is_allowed_when_full;
 pub use error::ApplyError;
 pub use invariants::check_invariants;
 pub use kv_write::KvWrite;

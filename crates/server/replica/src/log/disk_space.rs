@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use raftgrid_proto::v1::Command;
-use raftgrid_state_machine::frees_space;
+use raftgrid_state_machine::is_allowed_when_full;
 
 use crate::ports::CallError;
 
@@ -48,7 +48,7 @@ impl DiskSpace {
         commands: &[Command],
         group_lacks_space: bool,
     ) -> Result<(), CallError> {
-        if commands.iter().all(frees_space) {
+        if commands.iter().all(is_allowed_when_full) {
             return Ok(());
         }
         self.check()?;
