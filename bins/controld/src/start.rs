@@ -408,13 +408,12 @@ fn api_services(
         peers: peers.clone(),
         cluster,
     });
-    let log_dir = config.data_dir.join("task-logs");
+    // Replicas of cluster versions up to 3 kept copies of running logs there. It may not exist.
+    let _ = std::fs::remove_dir_all(config.data_dir.join("task-logs"));
     let services = Services::new(
         ApiConfig {
             access: access::open(config, tls.as_ref(), logger)?,
             node_id: config.membership.node,
-            log_dir,
-            log_age_max: Duration::from_millis(config.control.retention_ms),
             logger: logger.clone(),
             metrics: config.driver.metrics.clone(),
             stall_timeout: STALL_TIMEOUT,
@@ -424,7 +423,7 @@ fn api_services(
             secrets_key: access::secrets_key(config)?,
         },
         ports,
-    )?;
+    );
     Ok(services)
 }
 

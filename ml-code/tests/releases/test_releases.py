@@ -21,6 +21,8 @@ OLDEST = FIXTURES / "210795f6"
 RENAMED = {"token list": "token ls"}
 GONE_SINCE_OLDEST = ("waits",)
 """The changelog has the upgrade steps for these fields."""
+GONE_WORKER_CALLS = ("AppendLog",)
+"""Only our own programs made these."""
 
 pytestmark = pytest.mark.processes
 
@@ -140,7 +142,8 @@ def test_a_format_of_a_later_release_is_named_and_not_called_corrupt(replica, tm
 
 
 def test_the_messages_of_a_release_keep_their_fields():
-    assert breaking_changes(released_descriptors(), compile_protos()) == []
+    changes = breaking_changes(released_descriptors(), compile_protos())
+    assert [it for it in changes if not any(call in it for call in GONE_WORKER_CALLS)] == []
 
 
 @pytest.mark.parametrize(

@@ -215,11 +215,10 @@ fn a_task_has_a_token_of_its_group_until_it_ends() {
     task.kv_put("groups/vision/key", b"1", "").expect("a key of its group");
     assert!(matches!(task.kv_put("key", b"1", ""), Err(ClientError::Denied(_))));
     fs::write(&go, "").expect("writable");
-    let log = site.completed("task").log_artifact;
+    site.completed("task");
     assert!(matches!(task.kv_put("groups/vision/key", b"2", ""), Err(ClientError::StaleLease(_))));
 
-    assert!(site.artifact(&log).expect("the log belongs to the group").contains("bye"));
-    assert_eq!(site.artifact("task/outputs/out").expect("so does the output"), "bye\n");
+    assert_eq!(site.artifact("task/outputs/out").expect("it belongs to the group"), "bye\n");
 }
 
 #[test]

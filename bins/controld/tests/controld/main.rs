@@ -26,6 +26,7 @@ mod hostile;
 mod http_api;
 mod invalid_models;
 mod jwt;
+mod logs;
 mod loose_rounds;
 mod many_tasks;
 mod membership;

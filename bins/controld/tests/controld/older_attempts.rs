@@ -136,12 +136,13 @@ fn key(rng: &mut SplitMix64, stub: &Stub, older: &Trainer) -> Outcome {
 }
 
 fn append(stub: &Stub, trainer: &Trainer, offset: u64, data: Vec<u8>) -> Outcome {
-    let mut request = AppendLogRequest::new();
-    request.set_task_id(trainer.task.clone());
-    request.set_lease_epoch(trainer.epoch);
-    request.set_offset(offset);
-    request.set_data(data);
-    to_outcome(stub.unary_call(&APPEND_LOG.method, &request, option()))
+    let request = WriteLogRequest {
+        task_id: trainer.task.clone(),
+        lease_epoch: trainer.epoch,
+        write: Some(LogWrite { offset, data, ..Default::default() }).into(),
+        ..Default::default()
+    };
+    to_outcome(stub.unary_call(&WRITE_LOG.method, &request, option()))
 }
 
 fn log(rng: &mut SplitMix64, stub: &Stub, older: &Trainer) -> Outcome {

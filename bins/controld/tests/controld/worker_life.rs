@@ -1,4 +1,4 @@
-//! Workers of a real cluster: their problems are reported, a notice drains them, and logs and keys
+//! Workers of a real cluster: their problems are reported, a notice drains them, and keys
 //! survive failures.
 
 use std::os::unix::fs::PermissionsExt;
@@ -53,54 +53,6 @@ fn task_with(cluster: &Cluster, id: &str, status: &str) -> Value {
 
 fn write(path: &Path, text: &str) {
     std::fs::write(path, text).expect("writable");
-}
-
-#[test]
-fn a_log_is_readable_after_its_worker_and_its_live_copies_are_lost() {
-    let cluster = Cluster::start(3, &[]);
-    let mut worker = worker(&cluster, "w1", &[]);
-    node_with(&cluster, "w1", "healthy");
-    submit(&cluster, "speaks", "echo first; echo second; echo third >&2");
-    task_with(&cluster, "speaks", "completed");
-    let read = |cluster: &Cluster| {
-        let (code, out, errors) = cluster.gridctl(&["task", "logs", "speaks"]);
-        assert_eq!(code, 0, "{errors}");
-        out
-    };
-    let first =
-        wait_for("the whole log", || Some(read(&cluster)).filter(|log| log.contains("third")));
-    // Some replicas have a live copy of the log. Delete all of these copies, and stop one of the
-    // replicas.
-    let keeps = |cluster: &Cluster, at: usize| {
-        let folder = cluster.data_dir(at).join("task-logs");
-        std::fs::read_dir(folder).map_or(0, |entries| entries.count())
-    };
-    let holders = wait_for("the live copy", || {
-        let holders: Vec<usize> = (0..3).filter(|at| keeps(&cluster, *at) > 0).collect();
-        (!holders.is_empty()).then_some(holders)
-    });
-    worker.kill();
-    let gone = holders[0];
-    for at in holders {
-        cluster.kill(at);
-        std::fs::remove_dir_all(cluster.data_dir(at).join("task-logs")).expect("there");
-        if at != gone {
-            cluster.start_replica(at);
-        }
-    }
-    cluster.leader();
-    let again = wait_for("the log from its artifact", || {
-        Some(read(&cluster)).filter(|log| !log.is_empty())
-    });
-    let sorted = |text: &str| {
-        let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
-        lines.sort();
-        lines
-    };
-    assert_eq!(sorted(&again), sorted(&first));
-    // A reader that follows the log gets the same text and then its end.
-    let (code, followed, errors) = cluster.gridctl(&["task", "logs", "speaks", "--follow"]);
-    assert_eq!((code, followed.as_str()), (0, again.as_str()), "{errors}");
 }
 
 #[test]

@@ -19,6 +19,21 @@ pub(crate) struct Bench {
     pub(crate) folder: tempfile::TempDir,
 }
 
+/// How an attempt has ended, and what the cluster had of its log then.
+#[derive(Debug)]
+pub(crate) struct Ended {
+    exit: Exit,
+    pub(crate) log: String,
+}
+
+impl std::ops::Deref for Ended {
+    type Target = Exit;
+
+    fn deref(&self) -> &Exit {
+        &self.exit
+    }
+}
+
 pub(crate) fn bench() -> Bench {
     bench_with(|_| ())
 }
@@ -52,23 +67,19 @@ impl Bench {
         lease
     }
 
-    pub(crate) fn exit(&self) -> Exit {
+    pub(crate) fn exit(&self) -> Ended {
         match self.exits.recv_timeout(WAIT_TIMEOUT).expect("it ends") {
-            Input::Exited { exit, .. } => exit,
+            Input::Exited { lease, exit, .. } => {
+                let stored = self.control_plane.change(|it| it.logs.get(&lease.epoch).cloned());
+                Ended { exit, log: String::from_utf8_lossy(&stored.unwrap_or_default().0).into() }
+            }
             _ => self.exit(),
         }
     }
 
-    pub(crate) fn run(&mut self, task: Task) -> Exit {
+    pub(crate) fn run(&mut self, task: Task) -> Ended {
         self.launch(task);
         self.exit()
-    }
-
-    /// Returns the stored log of an attempt.
-    pub(crate) fn kept(&self, exit: &Exit) -> String {
-        let bytes =
-            self.control_plane.change(|script| script.kept.get(&exit.log_artifact).cloned());
-        String::from_utf8(bytes.unwrap_or_default()).expect("text")
     }
 }
 

@@ -5,7 +5,7 @@ use crate::harness::*;
 use raftgrid_proto::limits::RESULT_BYTES_MAX;
 use raftgrid_worker::executor::{StopReason, StopSignal};
 use raftgrid_worker::host::Host;
-use raftgrid_worker::limits::LOG_BYTES_MAX;
+use raftgrid_worker::limits::LOG_KEPT_BYTES;
 
 /// Starts a daemon in a session of its own and without the task's environment. Neither the process
 /// group nor a variable leads to it.
@@ -159,7 +159,7 @@ fn members_of_a_gang_on_one_machine_share_an_epoch_and_no_folder() {
 }
 
 #[test]
-fn huge_output_is_bounded_on_disk_and_in_the_result_and_the_task_ends_well() {
+fn huge_output_is_stored_whole_and_is_bounded_on_disk_and_in_the_result() {
     let mut bench = bench();
     let exit = bench.run(shell(
         7,
@@ -169,7 +169,7 @@ fn huge_output_is_bounded_on_disk_and_in_the_result_and_the_task_ends_well() {
     assert!(exit.result_data.len() <= RESULT_BYTES_MAX && exit.result_data.contains("last"));
     let log =
         std::fs::metadata(attempt_folder(bench.folder.path(), 7).join("log")).expect("a log").len();
-    assert!(log > LOG_BYTES_MAX && log < LOG_BYTES_MAX + 1_000, "{log}");
+    assert_eq!((exit.log.len(), log), (155_000_005, LOG_KEPT_BYTES));
 }
 
 #[test]

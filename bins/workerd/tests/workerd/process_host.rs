@@ -42,15 +42,13 @@ fn the_outputs_of_a_task_are_stored_also_if_it_fails() {
     let id = task.task_id.clone();
     let exit = bench.run(task);
     assert_eq!(exit.code, 3, "{exit:?}");
-    let (stored, log) = bench
-        .control_plane
-        .change(|script| (script.stored.clone(), script.kept[&exit.log_artifact].clone()));
+    let stored = bench.control_plane.change(|script| script.stored.clone());
     assert_eq!(
         stored.keys().cloned().collect::<Vec<_>>(),
         [format!("{id}/outputs/loss"), format!("{id}/outputs/out.tar")]
     );
     assert_eq!(stored[&format!("{id}/outputs/loss")], b"0.5\n");
-    let log = String::from_utf8(log).expect("text");
+    let log = &exit.log;
     assert!(
         log.contains(&format!("get it with: gridctl artifact get {id}/outputs/loss FILE\n")),
         "{log}"
@@ -82,7 +80,7 @@ fn an_output_waits_until_the_cluster_takes_it_and_lost_files_are_named() {
     bench.launch(task);
     bench.control_plane.wait("uploads", |script| script.failed_uploads.take_if(|count| *count > 2));
     let exit = bench.exit();
-    let log = bench.kept(&exit);
+    let log = &exit.log;
     assert!(
         exit.code == 0
             && log.contains("waits to store the output model")
@@ -273,7 +271,7 @@ fn a_script_can_save_behind_a_pipe_if_slurm_signals_all_processes() {
     wait_until_dead(tee);
     bench.host.stop(&lease, StopSignal::Terminate, &StopReason::Drained);
     let exit = bench.exit();
-    assert!(bench.folder.path().join("ready-saved").exists(), "{}", bench.kept(&exit));
+    assert!(bench.folder.path().join("ready-saved").exists(), "{}", exit.log);
 }
 
 #[test]
@@ -281,7 +279,7 @@ fn the_writer_of_a_pipe_still_ends_with_its_reader() {
     let mut bench = bench();
     launch_behind_pipe(&mut bench, "while True: print('y')", "head -n 1");
     let exit = bench.exit();
-    assert!(exit.code == 0 && bench.kept(&exit).contains("BrokenPipeError"), "{exit:?}");
+    assert!(exit.code == 0 && exit.log.contains("BrokenPipeError"), "{exit:?}");
 }
 
 #[test]

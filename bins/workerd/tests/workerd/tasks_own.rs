@@ -38,7 +38,7 @@ fn tasks_that_run_at_once_never_see_the_same_gpu() {
     for _ in 0..tasks {
         let exit = bench.exit();
         assert_eq!(exit.code, 0, "{exit:?}");
-        used.extend(bench.kept(&exit).split_whitespace().map(str::to_owned));
+        used.extend(exit.log.split_whitespace().map(str::to_owned));
     }
     assert_eq!(used.into_iter().collect::<Vec<_>>(), ["0", "1", "2"], "all of them were used");
 }
@@ -47,7 +47,7 @@ fn tasks_that_run_at_once_never_see_the_same_gpu() {
 fn a_task_that_asks_for_no_gpu_sees_none() {
     let mut bench = bench_with(|config| config.gpus = simulated(2, "simulated", 0).expect("a few"));
     let exit = bench.run(shell(1, "echo \"[$CUDA_VISIBLE_DEVICES]\""));
-    assert_eq!(bench.kept(&exit), "[]\n");
+    assert_eq!(exit.log, "[]\n");
 }
 
 #[test]
@@ -61,9 +61,8 @@ fn gpus_of_an_attempt_that_is_killed_are_free_for_the_next() {
     bench.host.stop(&lease, StopSignal::Kill, &StopReason::Fenced);
     let first = bench.exit();
     assert_eq!(first.code, 137, "{first:?}");
-    assert_eq!(first.log_artifact, "", "no log is stored for a lost lease");
     let second = bench.exit();
-    assert_eq!((second.code, bench.kept(&second).as_str()), (0, "0\n"));
+    assert_eq!((second.code, second.log.as_str()), (0, "0\n"));
 }
 
 #[test]
@@ -95,7 +94,7 @@ fn each_attempt_has_its_own_tmpdir_and_threads_but_the_cache_of_its_group() {
     task.set_principal("vision/anna".to_owned());
     task.mut_spec().mut_resources().set_cpu_milli(3_000);
     let exit = bench.run(task);
-    assert_eq!(bench.kept(&exit), "3\n");
+    assert_eq!(exit.log, "3\n");
 }
 
 #[test]
@@ -123,18 +122,26 @@ fn a_secret_reaches_only_the_task_that_names_it_and_not_its_log() {
         shell(1, &format!("test $KEY = {SECRET} && echo a $KEY && echo b $KEY >&2; exit 3"));
     task.mut_spec().set_secrets(vec!["KEY".to_owned()].into());
     let exit = bench.run(task);
-    let seen = format!("{exit:?} {}", bench.kept(&exit));
+    let seen = format!("{exit:?}");
     assert!(exit.reason.starts_with("b ") && !seen.contains(SECRET), "{seen}");
     assert_eq!(bench.run(shell(2, "test -z \"$KEY\"")).code, 0);
 }
 
 #[test]
-fn a_log_is_stored_before_the_exit_is_reported_unless_it_is_empty() {
+fn a_log_is_stored_before_the_exit_is_reported() {
     let mut bench = bench();
     let exit = bench.run(shell(1, "echo out; echo err >&2; exit 3"));
-    let kept = bench.kept(&exit);
+    let kept = &exit.log;
     assert!(kept.contains("out\n") && kept.contains("err\n"), "{kept}");
-    assert_eq!(bench.run(shell(2, "true")).log_artifact, "");
+    assert_eq!(exit.log_artifact, "");
+}
+
+#[test]
+fn a_cluster_that_is_being_upgraded_gets_the_log_with_the_report() {
+    let mut bench = bench();
+    bench.control_plane.change(|script| script.is_before_whole_logs = true);
+    let id = bench.run(shell(1, "echo out")).log_artifact.parse().expect("an artifact");
+    assert_eq!(bench.control_plane.change(|script| script.log_pieces[&id].clone()), b"out\n");
 }
 
 #[test]
@@ -153,7 +160,7 @@ fn gang_members_get_their_place_and_tasks_get_the_endpoints() {
     };
     member.set_gang_place(place);
     let exit = bench.run(member);
-    assert_eq!(bench.kept(&exit), "2 4 host-a 0 a:1,b:2 1\n");
+    assert_eq!(exit.log, "2 4 host-a 0 a:1,b:2 1\n");
 }
 
 /// Makes a package with one module, as a wheel that pip can install without an index.
@@ -200,12 +207,12 @@ fn requirements_are_installed_once_and_imported() {
     bench.launch(ask(2, &requirements));
     let first = bench.exit();
     let second = bench.exit();
-    assert_eq!((first.code, second.code), (0, 0), "{first:?} {second:?} {}", bench.kept(&first));
-    let logs = [bench.kept(&first), bench.kept(&second)];
+    assert_eq!((first.code, second.code), (0, 0), "{first:?} {second:?}");
+    let logs = [&first.log, &second.log];
     let installed = logs.iter().filter(|log| log.contains("+ raftgrid-test-extra==1.0"));
     assert_eq!(installed.count(), 1, "{logs:?}");
     let last = |log: &String| log.lines().last().unwrap_or_default().to_owned();
-    assert!(last(&logs[0]).starts_with("41 ") && last(&logs[0]) == last(&logs[1]), "{logs:?}");
+    assert!(last(logs[0]).starts_with("41 ") && last(logs[0]) == last(logs[1]), "{logs:?}");
     // Without the requirements the module is missing: nothing was installed into the machine's
     // Python.
     let mut plain = ask(3, "");
@@ -219,10 +226,7 @@ fn requirements_are_installed_once_and_imported() {
         .find(|it| it.path().is_dir());
     std::fs::remove_file(folder.expect("one").path().join("raftgrid-complete")).expect("complete");
     let again = bench.run(ask(4, &requirements));
-    assert!(
-        again.code == 0 && bench.kept(&again).contains("+ raftgrid-test-extra==1.0"),
-        "{again:?}"
-    );
+    assert!(again.code == 0 && again.log.contains("+ raftgrid-test-extra==1.0"), "{again:?}");
 }
 
 #[test]
@@ -236,7 +240,7 @@ fn requirements_that_cannot_be_met_fail_the_task_with_one_line_and_the_words_of_
         exit.code != 0 && exit.reason.starts_with("requirements: failed to resolve them: "),
         "{exit:?}"
     );
-    let log = bench.kept(&exit);
+    let log = &exit.log;
     assert!(log.contains("raftgrid-test-nothing") && !log.contains("never\n"), "{log}");
 }
 
@@ -256,7 +260,7 @@ fn modules_of_a_bundle_do_not_replace_those_that_build_its_environment() {
     task.mut_spec().set_bundle_artifact("9".to_owned());
     task.mut_spec().set_requirements(requirements);
     let exit = bench.run(task);
-    assert!(exit.code == 0 && bench.kept(&exit).ends_with("5\n"), "{exit:?} {}", bench.kept(&exit));
+    assert!(exit.code == 0 && exit.log.ends_with("5\n"), "{exit:?}");
 }
 
 #[test]
@@ -274,7 +278,7 @@ fn requirements_may_be_a_file_of_the_bundle() {
     task.mut_spec().set_bundle_artifact("9".to_owned());
     task.mut_spec().set_requirements_file("reqs.txt".to_owned());
     let exit = bench.run(task.clone());
-    assert!(exit.code == 0 && bench.kept(&exit).ends_with("7\n"), "{exit:?} {}", bench.kept(&exit));
+    assert!(exit.code == 0 && exit.log.ends_with("7\n"), "{exit:?}");
     task.set_lease_epoch(2);
     task.mut_spec().set_requirements_file("../elsewhere".to_owned());
     let exit = bench.run(task);
@@ -320,7 +324,7 @@ fn the_task_user_builds_an_environment_and_cannot_change_it_afterwards() {
     task.mut_spec().set_requirements(requirements);
     task.set_principal("vision/anna".to_owned());
     let exit = bench.run(task);
-    let log = bench.kept(&exit);
+    let log = &exit.log;
     assert!(exit.code == 0 && !log.contains("as the 'root' user"), "{exit:?} {log}");
 
     let folder = log.lines().last().expect("the task prints it");
@@ -339,17 +343,14 @@ fn a_log_begins_with_why_the_attempt_before_ended() {
     task.set_attempt(2);
     task.set_failure_reason("drained".to_owned());
     let exit = bench.run(task);
-    assert_eq!(
-        bench.kept(&exit),
-        "[raftgrid: the task starts again; attempt 1 ended: drained]\nout\n"
-    );
+    assert_eq!(exit.log, "[raftgrid: the task starts again; attempt 1 ended: drained]\nout\n");
 }
 
 #[test]
 fn an_attempt_that_panics_ends_like_any_other() {
     let mut bench = bench();
     // The scripted control plane panics when it gets this log.
-    let exit = bench.run(shell(1, "echo panic now"));
+    let exit = bench.run(shell(1, "echo panic now; seq 2000"));
     assert!(exit.code != 0 && exit.reason.contains("see its log for the panic"), "{exit:?}");
     assert_eq!(bench.run(shell(2, "true")).code, 0);
 }

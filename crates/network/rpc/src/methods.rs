@@ -97,8 +97,8 @@ methods! {
         "/raftpb.NodeService/ReportTaskResult";
     START_TASK [Work, audited]: Unary "/raftgrid.v1.NodeService/StartTask"
         (StartTaskRequest) -> StartTaskResponse;
-    APPEND_LOG [Work]: Unary "/raftgrid.v1.NodeService/AppendLog"
-        (AppendLogRequest) -> AppendLogResponse;
+    WRITE_LOG [Work]: Unary "/raftgrid.v1.NodeService/WriteLog"
+        (WriteLogRequest) -> LogExtent;
     PIN [Work, audited]: Unary "/raftgrid.v1.NodeService/Pin"
         (PinRequest) -> PinResponse;
     UPDATE_CHECKPOINTS [Work, audited]: Unary "/raftgrid.v1.NodeService/UpdateCheckpoints"

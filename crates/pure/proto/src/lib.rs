@@ -12,6 +12,7 @@ pub mod goodput;
 pub mod groups;
 mod job_phases;
 pub mod limits;
+pub mod logs;
 pub mod node_labels;
 pub mod outputs;
 pub mod packing_rules;

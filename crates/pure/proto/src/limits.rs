@@ -126,12 +126,16 @@ pub const ETCD_VALUES_BYTES_MAX: usize = 1_536 << 10;
 /// Largest value that is stored in the log, in bytes. Larger ones are stored as artifacts.
 pub const KV_INLINE_BYTES_MAX: usize = 128 << 10;
 
-/// Most bytes of a task's log in one `AppendLog` call.
-pub const LOG_APPEND_BYTES_MAX: usize = 256 << 10;
-/// Bytes that are kept of the beginning of a longer log after the task has ended.
-pub const KEPT_LOG_HEAD_BYTES: u64 = 256 << 10;
-/// Bytes that are kept of the end of a longer log after the task has ended.
-pub const KEPT_LOG_TAIL_BYTES: u64 = 768 << 10;
+/// Most inline bytes in one write to the log of an attempt.
+pub const LOG_WRITE_BYTES_MAX: usize = 64 << 10;
+/// Most inline bytes after the last artifact of a log.
+pub const LOG_INLINE_BYTES_MAX: u64 = 512 << 10;
+/// Largest artifact in a log.
+pub const LOG_PIECE_BYTES_MAX: u64 = 8 << 20;
+/// Bytes that are kept of the beginning of an attempt's log.
+pub const LOG_HEAD_BYTES: u64 = 2 << 30;
+/// Bytes that are kept of the end of a longer log.
+pub const LOG_TAIL_BYTES: u64 = 8 << 20;
 
 /// Largest value of a secret, in bytes.
 pub const SECRET_BYTES_MAX: usize = 64 << 10;

@@ -28,6 +28,11 @@ pub fn pair(first: u64, second: u64) -> Vec<u8> {
     [first.to_be_bytes(), second.to_be_bytes()].concat()
 }
 
+/// Key in `LogPiece`.
+pub fn log_piece(task_sequence: u64, attempt: u32, offset: u64) -> Vec<u8> {
+    [pair(task_sequence, attempt.into()), number(offset)].concat()
+}
+
 /// Key in `TaskByStatus`.
 pub fn task_by_status(status: TaskStatus, sequence: u64) -> Vec<u8> {
     let mut key = task_status(status);

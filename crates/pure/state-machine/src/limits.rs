@@ -49,6 +49,8 @@ pub const RETRIES_TOTAL_FACTOR: u32 = 4;
 pub const NODE_FAILURES_FREE: u32 = 5;
 /// Longest pause before the next attempt.
 pub const BACKOFF_MS_MAX: u64 = 60 * 60 * 1_000;
+/// An inline piece of a log takes further writes until it has so many bytes.
+pub const LOG_ROW_BYTES: usize = 4 << 10;
 /// Attempts in a task's row. Older ones are only counted.
 pub const ATTEMPTS_KEPT_MAX: usize = 8;
 /// Bytes of the reason of each attempt.

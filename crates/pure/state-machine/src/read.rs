@@ -3,9 +3,9 @@
 use protobuf::Message;
 use raftgrid_proto::v1::{
     ArchiveRow, ArrayChunkRow, ArtifactRow, AssignmentRow, CheckpointsRow, ContributionRow,
-    GroupInfo, GroupRow, JobRow, KeptRoundRow, KvLeaseRow, KvRow, KvStateRow, MemberRow, MetaRow,
-    NameRow, NodeRow, QueueRow, RequestRow, RoundRow, ScheduleRow, SecretRow, ShardAssignment,
-    TaskRow, TaskStatus, TokenRow, UsageRow,
+    GroupInfo, GroupRow, JobRow, KeptRoundRow, KvLeaseRow, KvRow, KvStateRow, LogPieceRow,
+    MemberRow, MetaRow, NameRow, NodeRow, QueueRow, RequestRow, RoundRow, ScheduleRow, SecretRow,
+    ShardAssignment, TaskRow, TaskStatus, TokenRow, UsageRow,
 };
 
 use crate::keys;
@@ -46,6 +46,22 @@ pub(crate) fn each<M: Message>(
         }
     })?;
     failed.map_or(Ok(()), Err)
+}
+
+/// Returns the last piece of an attempt's log that begins before `offset`.
+pub(crate) fn log_piece_before(
+    rows: &dyn Rows,
+    task_sequence: u64,
+    attempt: u32,
+    offset: u64,
+) -> Result<Option<LogPieceRow>, RowsError> {
+    let key = |offset| keys::log_piece(task_sequence, attempt, offset);
+    let mut found = None;
+    rows.scan_back(Table::LogPiece, &key(0), &key(offset), &mut |_, value| {
+        found = Some(decode(Table::LogPiece, value));
+        false
+    })?;
+    found.transpose()
 }
 
 pub(crate) fn checkpoints(

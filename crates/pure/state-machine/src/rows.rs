@@ -113,10 +113,12 @@ pub enum Table {
     ArchivedRound = 48,
     /// By the id of a task or a gang: `CheckpointsRow`.
     Checkpoints = 49,
+    /// (task sequence, attempt, offset): `LogPieceRow`.
+    LogPiece = 50,
 }
 
 /// All tables, by number.
-pub const TABLES: [Table; 48] = [
+pub const TABLES: [Table; 49] = [
     Table::Meta,
     Table::Task,
     Table::TaskById,
@@ -165,6 +167,7 @@ pub const TABLES: [Table; 48] = [
     Table::Archive,
     Table::ArchivedRound,
     Table::Checkpoints,
+    Table::LogPiece,
 ];
 
 impl From<Table> for u8 {

@@ -7,8 +7,11 @@ pub const OWNERS_AND_RESULTS: u64 = 2;
 /// From this version on, a job completes only with whole and current results.
 pub const WHOLE_RESULTS: u64 = 3;
 
+/// From this version on, the log of an attempt is stored in pieces while it grows.
+pub const WHOLE_LOGS: u64 = 4;
+
 /// The newest cluster version that this binary knows.
 ///
 /// The feature `next-version` adds an artificial one, so that tests can upgrade a cluster.
 pub const CLUSTER_VERSION: u64 =
-    if cfg!(feature = "next-version") { crate::next_version::SINCE } else { WHOLE_RESULTS };
+    if cfg!(feature = "next-version") { crate::next_version::SINCE } else { WHOLE_LOGS };

@@ -1,29 +1,19 @@
 //! Builds the gRPC services of a replica for its ports.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::access::Anonymous;
 use crate::config::ApiConfig;
 use crate::etcd;
 use crate::ports::Ports;
-use crate::resources::log_files::LogStore;
 use crate::services::health::ReplicaHealth;
 use crate::services::{
-    artifact, auth, backup, cluster, job, kv, logs, ml, node, queue, reflection, schedule, secret,
+    artifact, auth, backup, cluster, job, kv, ml, node, queue, reflection, schedule, secret,
     session, task, torchft,
 };
 use crate::serving::forward::Forwarded;
 use crate::serving::router::Router;
 use crate::shared::Core;
-
-#[derive(Debug, thiserror::Error)]
-pub enum ApiError {
-    #[error(
-        "failed to open the directory of task logs {path}: {cause}; check that it can be written"
-    )]
-    Logs { path: PathBuf, cause: std::io::Error },
-}
 
 /// The services of one replica. They share one state, even if they are built for several ports.
 pub struct Services {
@@ -31,11 +21,9 @@ pub struct Services {
 }
 
 impl Services {
-    /// Opens the log directory. Threads start when they are needed.
-    pub fn new(config: ApiConfig, ports: Arc<Ports>) -> Result<Self, ApiError> {
-        let logs = LogStore::open(&config.log_dir, config.log_age_max)
-            .map_err(|cause| ApiError::Logs { path: config.log_dir.clone(), cause })?;
-        Ok(Self { core: Arc::new(Core::new(ports, config, logs)) })
+    /// Threads start when they are needed.
+    pub fn new(config: ApiConfig, ports: Arc<Ports>) -> Self {
+        Self { core: Arc::new(Core::new(ports, config)) }
     }
 
     /// Updates the gauges. Call it before the metrics are read.
@@ -63,7 +51,7 @@ impl Services {
 
     /// Returns the handler of calls that other replicas forward to this one.
     pub fn forwarded(&self) -> Forwarded {
-        Forwarded::new(logs::register_peer_reads(self.router(Anonymous::Refused)).forwardable)
+        Forwarded::new(self.router(Anonymous::Refused).forwardable)
     }
 
     fn router(&self, anonymous: Anonymous) -> Router {

@@ -1,4 +1,3 @@
-use std::path::PathBuf;
 use std::time::Duration;
 
 use raftgrid_rpc::secrets_key::SecretsKey;
@@ -11,10 +10,6 @@ pub struct ApiConfig {
     pub access: AccessConfig,
     /// Id of this replica, not 0.
     pub node_id: u64,
-    /// Directory of the task logs, created if it doesn't exist. All other files in it are deleted.
-    pub log_dir: PathBuf,
-    /// How long the log of a running attempt is kept after its last output.
-    pub log_age_max: Duration,
     pub logger: Logger,
     pub metrics: Registry,
     /// How long an upload or a download may move nothing before it is ended.

@@ -10,7 +10,7 @@
 //!     ports: Ports,
 //!     anonymous: Anonymous,
 //! ) -> Result<impl Sized, Box<dyn std::error::Error>> {
-//!     let services = Services::new(config, ports.into())?;
+//!     let services = Services::new(config, ports.into());
 //!     let env = raftgrid_rpc::environment("api");
 //!     let (server, _port) =
 //!         raftgrid_rpc::serve::listen(&env, "127.0.0.1:40051", services.public(anonymous))?;
@@ -42,7 +42,7 @@ mod validation;
 mod views;
 
 pub use access::{AccessConfig, Anonymous, IdentityProvider};
-pub use assembly::{ApiError, Services};
+pub use assembly::Services;
 pub use config::ApiConfig;
 pub use ports::Ports;
 pub use serving::forward::Forwarded;

@@ -1,6 +1,6 @@
 //! Limits of the services.
 
-use raftgrid_proto::limits::{COMMAND_BYTES_MAX, LOG_APPEND_BYTES_MAX};
+use raftgrid_proto::limits::COMMAND_BYTES_MAX;
 use std::time::Duration;
 
 /// Bytes of a replica's host:port.
@@ -31,11 +31,9 @@ pub const RESUMABLE_UPLOADS_MAX: usize = 16;
 pub const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
 /// Concurrent downloads.
 pub const DOWNLOADS_MAX: usize = 256;
-/// Concurrent reads and appends of logs.
-pub const LOG_CALLS_MAX: usize = 256;
 /// Jobs in the data pool's queue. A stream has at most one, so a stream that was admitted is never
 /// refused in the middle.
-pub const DATA_QUEUE_MAX: usize = UPLOADS_MAX + DOWNLOADS_MAX + LOG_CALLS_MAX;
+pub const DATA_QUEUE_MAX: usize = UPLOADS_MAX + DOWNLOADS_MAX;
 /// Threads that wait for forwarded calls.
 pub const FORWARD_THREADS: usize = 32;
 /// Concurrent forwarded calls, including queued ones.
@@ -184,25 +182,15 @@ pub const QUORUM_STREAMS_MAX: usize = 16_384;
 /// Longest wait of a poll for its quorum. The endpoint then checks that its caller still waits.
 pub const QUORUM_WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// Bytes of a log that are kept at least.
-pub const LOG_TAIL_BYTES: u64 = 1024 * 1024;
-/// A log longer than this is shortened to `LOG_TAIL_BYTES`.
-pub const LOG_FILE_BYTES_MAX: u64 = 2 * LOG_TAIL_BYTES;
-/// Bytes of all logs together.
-pub const LOG_TOTAL_BYTES_MAX: u64 = 256 * 1024 * 1024;
-/// Logs on a replica. Even a log of one line takes a block of the disk and an entry in memory.
-pub const LOG_FILES_MAX: usize = 16_384;
-/// A saved log of at most this size is complete, because workers only shorten longer ones.
-pub const SAVED_LOG_COMPLETE_BYTES_MAX: u64 = 1024 * 1024;
 /// Bytes in one chunk of a log.
-pub const LOG_CHUNK_BYTES_MAX: usize = 64 * 1024;
+pub const LOG_CHUNK_BYTES_MAX: usize = 256 * 1024;
 /// Pause between two reads of a followed log.
-pub const LOG_FOLLOW_PAUSE: Duration = Duration::from_millis(300);
+pub const LOG_FOLLOW_PAUSE: Duration = Duration::from_millis(200);
+/// How often a followed log makes sure that this replica still reaches the leader.
+pub const LOG_CONFIRM_INTERVAL: Duration = Duration::from_secs(3);
 
 const _: () = assert!(PROPOSAL_BYTES_MAX < COMMAND_BYTES_MAX);
 const _: () = assert!((FORWARDED_POLL_WAIT_MS_MAX as u64) < FORWARD_TIMEOUT.as_secs() * 1_000);
-const _: () = assert!(LOG_APPEND_BYTES_MAX as u64 <= LOG_TAIL_BYTES);
-const _: () = assert!(LOG_FILE_BYTES_MAX < LOG_TOTAL_BYTES_MAX);
 
 /// Lists look at this many jobs of a Python executor at most, and show one of them.
 pub const EXECUTOR_JOBS_MAX: usize = 256;

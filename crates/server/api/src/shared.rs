@@ -20,7 +20,6 @@ use crate::resources::batcher::Batcher;
 use crate::resources::budget::Budget;
 use crate::resources::connections::Connections;
 use crate::resources::lighthouses::Lighthouses;
-use crate::resources::log_files::LogStore;
 use crate::resources::pool::{AsyncPool, Gate};
 use crate::resources::resumable_uploads::ResumableUploads;
 use crate::resources::stalls::StallWatch;
@@ -32,7 +31,6 @@ pub(crate) struct Core {
     /// The id of this replica.
     pub(crate) node_id: u64,
     pub(crate) logger: Logger,
-    pub(crate) logs: Arc<LogStore>,
     /// Runs everything that reads or writes bytes.
     pub(crate) data_pool: AsyncPool,
     /// Waits for forwarded calls.
@@ -45,7 +43,6 @@ pub(crate) struct Core {
     pub(crate) resumable_uploads: Arc<ResumableUploads>,
     pub(crate) downloads: Gate,
     pub(crate) stalls: Arc<StallWatch>,
-    pub(crate) log_calls: Gate,
     pub(crate) forwarding: Gate,
     pub(crate) watches: Gate,
     /// Separate from `watches`, so that leases don't expire when there are too many watches.
@@ -65,7 +62,7 @@ pub(crate) struct Core {
 }
 
 impl Core {
-    pub(crate) fn new(ports: Arc<Ports>, config: ApiConfig, logs: LogStore) -> Self {
+    pub(crate) fn new(ports: Arc<Ports>, config: ApiConfig) -> Self {
         let etcd = EtcdState::new(&config);
         let ApiConfig { access, node_id, logger, metrics, stall_timeout, secrets_key, .. } = config;
         Self {
@@ -75,7 +72,6 @@ impl Core {
             stalls: Arc::new(StallWatch::new(stall_timeout, &logger)),
             resumable_uploads: ResumableUploads::start(limits::RESUME_TIMEOUT, &logger),
             logger,
-            logs: Arc::new(logs),
             data_pool: AsyncPool::new("data", limits::DATA_THREADS, limits::DATA_QUEUE_MAX),
             forward_pool: AsyncPool::new("forward", limits::FORWARD_THREADS, limits::FORWARDS_MAX),
             heartbeat_pool: AsyncPool::new(
@@ -86,7 +82,6 @@ impl Core {
             stats_pool: AsyncPool::new("stats", 1, limits::STATS_WAITING_MAX),
             uploads: Gate::new("uploads", limits::UPLOADS_MAX),
             downloads: Gate::new("downloads", limits::DOWNLOADS_MAX),
-            log_calls: Gate::new("log calls", limits::LOG_CALLS_MAX),
             forwarding: Gate::new("forwarded calls", limits::FORWARDS_MAX),
             watches: Gate::new("watches", limits::WATCHES_MAX),
             keep_alives: Gate::new("streams that renew leases", limits::KEEP_ALIVES_MAX),
@@ -116,7 +111,6 @@ impl Core {
         self.metrics.open(&[
             ("upload", self.uploads.count()),
             ("download", self.downloads.count()),
-            ("log", self.log_calls.count()),
             ("watch", self.watches.count()),
             ("keep_alive", self.keep_alives.count()),
             ("session", self.sessions.count()),

@@ -527,7 +527,6 @@ pub struct TestServer {
     pub port: u16,
     pub metrics: Registry,
     _server: Server,
-    _logs: tempfile::TempDir,
 }
 
 /// Starts replica `node`, for which `leader` leads.
@@ -548,15 +547,11 @@ pub fn start_with(node: u64, leader: u64, stall_timeout: Duration) -> TestServer
         peers: replica.clone(),
         cluster: replica.clone(),
     };
-    let logs = tempfile::tempdir().expect("a temporary directory");
     let logger = slog::Logger::root(slog::Discard, slog::o!());
-    let log_dir = logs.path().to_owned();
     let metrics = Registry::new();
     let config = ApiConfig {
         access: raftgrid_api::AccessConfig::default(),
         node_id: node,
-        log_dir,
-        log_age_max: Duration::MAX,
         logger,
         metrics: metrics.clone(),
         stall_timeout,
@@ -565,7 +560,7 @@ pub fn start_with(node: u64, leader: u64, stall_timeout: Duration) -> TestServer
         client_tls: false,
         raft_tls: false,
     };
-    let services = Services::new(config, Arc::new(ports)).expect("the directory is empty");
+    let services = Services::new(config, Arc::new(ports));
     let env = raftgrid_rpc::environment("test");
     let (server, port) = raftgrid_rpc::serve::listen(
         &env,
@@ -574,7 +569,7 @@ pub fn start_with(node: u64, leader: u64, stall_timeout: Duration) -> TestServer
     )
     .expect("a free port");
     let client = Client::new(raftgrid_rpc::channel(&env, &format!("127.0.0.1:{port}")));
-    TestServer { replica, services, client, env, port, metrics, _server: server, _logs: logs }
+    TestServer { replica, services, client, env, port, metrics, _server: server }
 }
 
 impl TestServer {

@@ -1,4 +1,4 @@
-//! Connects a worker to the control plane over gRPC. Small calls, transfers and logs have
+//! Connects a worker to the control plane over gRPC. Small calls and transfers have
 //! connections of their own, so that none delays a heartbeat.
 
 use std::io::Write;
@@ -14,7 +14,6 @@ use raftgrid_proto::shard_states::SHARD_STATE_KIND;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::*;
 use raftgrid_worker::control_plane::ModelSink;
-use raftgrid_worker::limits::LOG_UPLOAD_MS;
 use raftgrid_worker::{ControlPlane, ControlPlaneError, Fetch, LeaseId, ReadSeek};
 
 use crate::discovery::Discovery;
@@ -30,8 +29,6 @@ pub(crate) struct GrpcControlPlane {
     link: LeaderLink,
     calls: Client,
     transfers: Client,
-    /// For logs, whose transfers have a short timeout.
-    logs: Client,
     /// For the states of shards, which any replica can take.
     states: Client,
     has_chosen_replica: std::sync::Once,
@@ -50,11 +47,6 @@ impl GrpcControlPlane {
         env: &Arc<Environment>,
     ) -> Result<Self, ClientError> {
         let client = || Client::with_environment(config.clone(), env.clone());
-        let for_logs = ClientConfig {
-            transfer_timeout: Duration::from_millis(LOG_UPLOAD_MS),
-            ..config.clone()
-        };
-        let logs = Client::with_environment(for_logs, env.clone())?;
         let heartbeats =
             Client::with_environment(ClientConfig { pings: false, ..config.clone() }, env.clone())?;
         Ok(Self {
@@ -62,7 +54,6 @@ impl GrpcControlPlane {
             link: LeaderLink::default(),
             calls: client()?,
             transfers: client()?,
-            logs,
             states: client()?,
             has_chosen_replica: std::sync::Once::new(),
             enrolment,
@@ -70,8 +61,8 @@ impl GrpcControlPlane {
         })
     }
 
-    fn clients(&self) -> [&Client; 5] {
-        [&self.heartbeats, &self.calls, &self.transfers, &self.logs, &self.states]
+    fn clients(&self) -> [&Client; 4] {
+        [&self.heartbeats, &self.calls, &self.transfers, &self.states]
     }
 
     /// Returns the client for the small calls that the worker makes in its own name.
@@ -88,7 +79,7 @@ impl GrpcControlPlane {
             enrolment.learn(response.get_endpoints());
         }
         let leader = response.get_leader_address();
-        for client in [&self.calls, &self.transfers, &self.logs] {
+        for client in [&self.calls, &self.transfers] {
             client.learn(response.get_endpoints());
             // Any replica serves transfers, but only the leader certainly has the bytes of its own
             // round.
@@ -117,7 +108,7 @@ impl ControlPlane for GrpcControlPlane {
 
     fn for_attempt(&self, lease: &LeaseId) -> Option<Arc<dyn ControlPlane>> {
         let token = self.enrolment.as_ref()?.task_token(lease);
-        let [heartbeats, calls, transfers, logs, states] =
+        let [heartbeats, calls, transfers, states] =
             self.clients().map(|client| client.with_token(token.clone()));
         let link = LeaderLink::default();
         Some(Arc::new(Self {
@@ -125,7 +116,6 @@ impl ControlPlane for GrpcControlPlane {
             link,
             calls,
             transfers,
-            logs,
             states,
             has_chosen_replica: std::sync::Once::new(),
             enrolment: None,
@@ -187,11 +177,14 @@ impl ControlPlane for GrpcControlPlane {
             .map_err(control_plane_error)
     }
 
-    fn append_log(
-        &self,
-        request: &AppendLogRequest,
-    ) -> Result<AppendLogResponse, ControlPlaneError> {
-        self.own_calls().call_once(&APPEND_LOG, request, ATTEMPT_EXTRA).map_err(control_plane_error)
+    fn write_log(&self, lease: &LeaseId, write: &LogWrite) -> Result<LogExtent, ControlPlaneError> {
+        let request = WriteLogRequest {
+            task_id: lease.task_id.clone(),
+            lease_epoch: lease.epoch,
+            write: Some(write.clone()).into(),
+            ..Default::default()
+        };
+        self.own_calls().call_once(&WRITE_LOG, &request, ATTEMPT_EXTRA).map_err(control_plane_error)
     }
 
     fn deregister(
@@ -254,14 +247,15 @@ impl ControlPlane for GrpcControlPlane {
         self.own_calls().call(&FIND_OWNERS, request, ATTEMPT_EXTRA).map_err(control_plane_error)
     }
 
-    fn put_log(&self, bytes: Vec<u8>) -> Result<String, ControlPlaneError> {
+    fn put_log(&self, bytes: Vec<u8>) -> Result<u64, ControlPlaneError> {
         let upload = Upload { name: String::new(), kind: "log".to_owned(), ..Upload::default() };
         let mut source = std::io::Cursor::new(bytes);
         let stored = self
-            .logs
+            .transfers
             .put_artifact(&upload, &mut source, &mut |_, _| {})
             .map_err(control_plane_error)?;
-        Ok(stored.get_artifact_id().to_owned())
+        let invalid = |error| ControlPlaneError::Internal(format!("the id of a log: {error}"));
+        stored.artifact_id.parse().map_err(invalid)
     }
 
     fn job(&self, job_id: &str) -> Result<Job, ControlPlaneError> {

@@ -120,11 +120,8 @@ pub trait ControlPlane: Send + Sync {
         request: &ReportTaskResultRequest,
         timeout: Duration,
     ) -> Result<ReportTaskResultResponse, ControlPlaneError>;
-    /// Sends a piece of live log. Logs are best effort.
-    fn append_log(
-        &self,
-        request: &AppendLogRequest,
-    ) -> Result<AppendLogResponse, ControlPlaneError>;
+    /// Adds to the log of an attempt, with one try.
+    fn write_log(&self, lease: &LeaseId, write: &LogWrite) -> Result<LogExtent, ControlPlaneError>;
     /// Removes this worker's registration.
     fn deregister(
         &self,
@@ -148,8 +145,8 @@ pub trait ControlPlane: Send + Sync {
     fn secrets(&self, _lease: &LeaseId) -> Result<Vec<Label>, ControlPlaneError> {
         Err(ControlPlaneError::Unimplemented("this control plane has no secrets".to_owned()))
     }
-    /// Stores a log and returns its artifact id. Takes at most `LOG_UPLOAD_MS`.
-    fn put_log(&self, _bytes: Vec<u8>) -> Result<String, ControlPlaneError> {
+    /// Stores a piece of a log, and returns its artifact id.
+    fn put_log(&self, _bytes: Vec<u8>) -> Result<u64, ControlPlaneError> {
         Err(ControlPlaneError::Unimplemented("this control plane does not store logs".to_owned()))
     }
     /// Says which of the jobs and tasks that have left files on this node still exist.

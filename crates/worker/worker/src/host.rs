@@ -25,7 +25,6 @@ use crate::files::bundle::Bundles;
 use crate::files::home::Home;
 use crate::files::inputs::Inputs;
 use crate::files::left_files::LeftFiles;
-use crate::files::logs::LogShipper;
 use crate::files::venvs::Venvs;
 use crate::files::{disk, folders};
 use crate::generation;
@@ -215,7 +214,6 @@ impl ProcessHost {
                 set --task-user, or task_user in the file of --worker-config"
             );
         }
-        let shipper = LogShipper::start(control_plane.clone(), logger).map_err(failed)?;
         let reaper = start_reaper(&config, &notes_folder, dir.generation(), logger);
         let shared = Shared {
             gpus: GpuPool::default(),
@@ -234,7 +232,6 @@ impl ProcessHost {
             control_plane,
             table,
             bundles,
-            shipper,
             notes_folder,
             generation: dir.generation(),
             reaper: reaper.as_ref().map_or(0, Reaper::pid),

@@ -1,5 +1,7 @@
 //! Limits of the worker. `raftgrid_proto::limits` has those that other processes rely on.
 
+use std::time::Duration;
+
 use std::ops::RangeInclusive;
 
 use raftgrid_base::Backoff;
@@ -36,12 +38,14 @@ pub const EVENTS_MAX: usize = 16_384;
 
 /// Bytes of stdout in a result.
 pub const STDOUT_TAIL_BYTES_MAX: usize = 60 * 1024;
-/// Bytes of one attempt's log on disk. Output beyond this is dropped.
-pub const LOG_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// How often new log is sent, in milliseconds.
-pub const LOG_INTERVAL_MS: u64 = 250;
-/// How long after a task's end the rest of its log is still sent, in milliseconds.
-pub const LOG_LINGER_MS: u64 = 5_000;
+/// Bytes of an attempt's log that stay in its folder when the cluster has all of it.
+pub const LOG_KEPT_BYTES: u64 = 1024 * 1024;
+/// How often new output is sent. A lost machine costs the output of this time.
+pub const LOG_INTERVAL: Duration = Duration::from_millis(500);
+/// The end of a log stays inline up to this size. A short log then needs no file on the replicas.
+pub const LOG_INLINE_END_BYTES: u64 = 4 * 1024;
+/// How long an attempt that was stopped still sends its whole log.
+pub const LOG_STOP_PATIENCE: Duration = Duration::from_secs(5);
 /// How long to wait for the output of a process group that has ended, in milliseconds.
 pub const OUTPUT_LINGER_MS: u64 = 1_000;
 /// Folders of finished attempts that are kept.
@@ -89,8 +93,6 @@ pub const VENV_PROBE_MS: u64 = 20_000;
 pub const USER_PROBE_MS: u64 = 20_000;
 /// Levels of folders in an output.
 pub const OUTPUT_DEPTH_MAX: usize = 64;
-/// Timeout for storing a log, in milliseconds. The report waits for it.
-pub const LOG_UPLOAD_MS: u64 = 5_000;
 /// Free bytes on the worker's disk below which the node is unhealthy.
 pub const DISK_FREE_BYTES_MIN: u64 = 64 * 1024 * 1024;
 /// Difference from the leader's clock above which the node is unhealthy, in milliseconds.

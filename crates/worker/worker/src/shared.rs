@@ -22,7 +22,6 @@ use crate::files::disk;
 use crate::files::home::Home;
 use crate::files::inputs::Inputs;
 use crate::files::left_files::LeftFiles;
-use crate::files::logs::LogShipper;
 use crate::files::venvs::Venvs;
 use crate::files::workspace;
 use crate::machine::cgroup::{self, Cgroup, Cgroups};
@@ -41,7 +40,6 @@ pub(crate) struct Shared {
     pub(crate) control_plane: Arc<dyn ControlPlane>,
     pub(crate) table: Arc<TaskTable>,
     pub(crate) bundles: Bundles,
-    pub(crate) shipper: LogShipper,
     pub(crate) gpus: GpuPool,
     pub(crate) venvs: Venvs,
     pub(crate) inputs: Inputs,

@@ -295,28 +295,42 @@ class TimelineEvent(_message.Message):
     def __init__(self, at_ms: _Optional[int] = ..., what: _Optional[str] = ..., attempt: _Optional[int] = ..., node_id: _Optional[str] = ..., detail: _Optional[str] = ...) -> None: ...
 
 class StreamLogsRequest(_message.Message):
-    __slots__ = ("task_id", "offset", "follow", "attempt")
+    __slots__ = ("task_id", "offset", "follow", "attempt", "later_attempts", "tail")
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     FOLLOW_FIELD_NUMBER: _ClassVar[int]
     ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    LATER_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+    TAIL_FIELD_NUMBER: _ClassVar[int]
     task_id: str
     offset: int
     follow: bool
     attempt: int
-    def __init__(self, task_id: _Optional[str] = ..., offset: _Optional[int] = ..., follow: bool = ..., attempt: _Optional[int] = ...) -> None: ...
+    later_attempts: bool
+    tail: LogTail
+    def __init__(self, task_id: _Optional[str] = ..., offset: _Optional[int] = ..., follow: bool = ..., attempt: _Optional[int] = ..., later_attempts: bool = ..., tail: _Optional[_Union[LogTail, _Mapping]] = ...) -> None: ...
+
+class LogTail(_message.Message):
+    __slots__ = ("lines", "bytes_max")
+    LINES_FIELD_NUMBER: _ClassVar[int]
+    BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    lines: int
+    bytes_max: int
+    def __init__(self, lines: _Optional[int] = ..., bytes_max: _Optional[int] = ...) -> None: ...
 
 class LogChunk(_message.Message):
-    __slots__ = ("offset", "data", "truncated", "lease_epoch")
+    __slots__ = ("offset", "data", "truncated", "lease_epoch", "attempt")
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
     TRUNCATED_FIELD_NUMBER: _ClassVar[int]
     LEASE_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     offset: int
     data: bytes
     truncated: bool
     lease_epoch: int
-    def __init__(self, offset: _Optional[int] = ..., data: _Optional[bytes] = ..., truncated: bool = ..., lease_epoch: _Optional[int] = ...) -> None: ...
+    attempt: int
+    def __init__(self, offset: _Optional[int] = ..., data: _Optional[bytes] = ..., truncated: bool = ..., lease_epoch: _Optional[int] = ..., attempt: _Optional[int] = ...) -> None: ...
 
 class HeartbeatRequest(_message.Message):
     __slots__ = ("node_id", "cpu_usage", "memory_usage", "active_tasks", "boot_nonce", "incarnation", "held", "node", "problem", "generation", "measurements")
@@ -520,23 +534,15 @@ class GetSecretsResponse(_message.Message):
     secrets: _containers.RepeatedCompositeFieldContainer[_types_pb2.Label]
     def __init__(self, secrets: _Optional[_Iterable[_Union[_types_pb2.Label, _Mapping]]] = ...) -> None: ...
 
-class AppendLogRequest(_message.Message):
-    __slots__ = ("task_id", "lease_epoch", "offset", "data")
+class WriteLogRequest(_message.Message):
+    __slots__ = ("task_id", "lease_epoch", "write")
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     LEASE_EPOCH_FIELD_NUMBER: _ClassVar[int]
-    OFFSET_FIELD_NUMBER: _ClassVar[int]
-    DATA_FIELD_NUMBER: _ClassVar[int]
+    WRITE_FIELD_NUMBER: _ClassVar[int]
     task_id: str
     lease_epoch: int
-    offset: int
-    data: bytes
-    def __init__(self, task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ...) -> None: ...
-
-class AppendLogResponse(_message.Message):
-    __slots__ = ("next_offset",)
-    NEXT_OFFSET_FIELD_NUMBER: _ClassVar[int]
-    next_offset: int
-    def __init__(self, next_offset: _Optional[int] = ...) -> None: ...
+    write: _types_pb2.LogWrite
+    def __init__(self, task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., write: _Optional[_Union[_types_pb2.LogWrite, _Mapping]] = ...) -> None: ...
 
 class ListNodesRequest(_message.Message):
     __slots__ = ("consistency", "page_token")

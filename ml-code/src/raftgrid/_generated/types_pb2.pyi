@@ -199,6 +199,24 @@ class GangPlace(_message.Message):
     generation: int
     def __init__(self, rank: _Optional[int] = ..., world_size: _Optional[int] = ..., master_node_id: _Optional[str] = ..., master_address: _Optional[str] = ..., generation: _Optional[int] = ...) -> None: ...
 
+class LogWrite(_message.Message):
+    __slots__ = ("offset", "data", "artifact_id")
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    ARTIFACT_ID_FIELD_NUMBER: _ClassVar[int]
+    offset: int
+    data: bytes
+    artifact_id: int
+    def __init__(self, offset: _Optional[int] = ..., data: _Optional[bytes] = ..., artifact_id: _Optional[int] = ...) -> None: ...
+
+class LogExtent(_message.Message):
+    __slots__ = ("end", "inline_from")
+    END_FIELD_NUMBER: _ClassVar[int]
+    INLINE_FROM_FIELD_NUMBER: _ClassVar[int]
+    end: int
+    inline_from: int
+    def __init__(self, end: _Optional[int] = ..., inline_from: _Optional[int] = ...) -> None: ...
+
 class Dependency(_message.Message):
     __slots__ = ("task_id", "condition")
     TASK_ID_FIELD_NUMBER: _ClassVar[int]

@@ -160,14 +160,20 @@ ETCD_VALUES_BYTES_MAX = 1_536 << 10
 KV_INLINE_BYTES_MAX = 128 << 10
 """Largest value that is stored in the log, in bytes. Larger ones are stored as artifacts."""
 
-LOG_APPEND_BYTES_MAX = 256 << 10
-"""Most bytes of a task's log in one `AppendLog` call."""
+LOG_WRITE_BYTES_MAX = 64 << 10
+"""Most inline bytes in one write to the log of an attempt."""
 
-KEPT_LOG_HEAD_BYTES = 256 << 10
-"""Bytes that are kept of the beginning of a longer log after the task has ended."""
+LOG_INLINE_BYTES_MAX = 512 << 10
+"""Most inline bytes after the last artifact of a log."""
 
-KEPT_LOG_TAIL_BYTES = 768 << 10
-"""Bytes that are kept of the end of a longer log after the task has ended."""
+LOG_PIECE_BYTES_MAX = 8 << 20
+"""Largest artifact in a log."""
+
+LOG_HEAD_BYTES = 2 << 30
+"""Bytes that are kept of the beginning of an attempt's log."""
+
+LOG_TAIL_BYTES = 8 << 20
+"""Bytes that are kept of the end of a longer log."""
 
 SECRET_BYTES_MAX = 64 << 10
 """Largest value of a secret, in bytes."""

@@ -114,15 +114,17 @@ class JobLog:
 
 
 class _TaskLog:
-    """The log of one task. After a broken connection, it continues at the same byte."""
+    """The logs of all attempts of one task. After a broken connection, it continues at the same byte."""
 
     def __init__(
         self, task: str, follow: bool, streams: Set[Any], put: Callable[[LogLine], None]
     ) -> None:
-        self._request = task_pb2.StreamLogsRequest(task_id=task, follow=follow)
+        self._request = task_pb2.StreamLogsRequest(
+            task_id=task, follow=follow, attempt=1, later_attempts=True
+        )
         self._streams = streams
         self._put = put
-        self._unfinished_line = b""
+        self._unfinished_line = bytearray()
 
     def read(self, connection: Connection) -> None:
         while True:
@@ -134,18 +136,14 @@ class _TaskLog:
             except grpc.RpcError as error:
                 cause = f"failed to read the log of task {self._request.task_id}"
                 raise RaftgridError(f"{cause}: {error.details()}") from None
-        if self._unfinished_line:
-            self._emit(self._unfinished_line)
+        self._end_line()
 
     def _receive(self, stream_logs: Any, timeout_s: float) -> None:
         stream = stream_logs(self._request, timeout=timeout_s)
         self._streams.add(stream)
         try:
             for chunk in stream:
-                self._request.offset = chunk.offset + len(chunk.data)
-                *lines, self._unfinished_line = (self._unfinished_line + chunk.data).split(b"\n")
-                for line in lines:
-                    self._emit(line)
+                self._take(chunk)
         except grpc.RpcError:
             if stream.cancelled():
                 raise _Abandoned() from None
@@ -154,5 +152,26 @@ class _TaskLog:
             self._streams.discard(stream)
             stream.cancel()
 
-    def _emit(self, line: bytes) -> None:
+    def _take(self, chunk: task_pb2.LogChunk) -> None:
+        if chunk.attempt != self._request.attempt:
+            self._end_line()
+            self._request.attempt = chunk.attempt
+            self._request.offset = 0
+        if chunk.truncated:
+            self._end_line()
+            missing = chunk.offset - self._request.offset
+            self._emit(b"[raftgrid: %d bytes of the log are left out here]" % missing)
+        self._request.offset = chunk.offset + len(chunk.data)
+        *ends, rest = chunk.data.split(b"\n")
+        for end in ends:
+            self._emit(self._unfinished_line + end)
+            self._unfinished_line.clear()
+        self._unfinished_line += rest
+
+    def _end_line(self) -> None:
+        if self._unfinished_line:
+            self._emit(self._unfinished_line)
+            self._unfinished_line.clear()
+
+    def _emit(self, line: Union[bytes, bytearray]) -> None:
         self._put(LogLine(self._request.task_id, line.decode(errors="replace").rstrip("\r")))

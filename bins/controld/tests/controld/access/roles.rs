@@ -28,7 +28,7 @@ const ALLOWED: &[(&str, &str, &str)] = &[
     (
         "NodeService",
         "worker admin",
-        "Heartbeat PollTask StartTask ReportTaskResult AppendLog Deregister Pin GetSecrets",
+        "Heartbeat PollTask StartTask ReportTaskResult WriteLog Deregister Pin GetSecrets",
     ),
     ("NodeService", "worker admin", "UpdateCheckpoints FindOwners"),
     ("NodeService", READERS, "ListNodes"),

@@ -126,10 +126,7 @@ fn act_as_node_a(secured: &Secured, running: &Running, worker: &Token) {
         caller.code(&POLL_TASK, poll),
         caller.code(&DEREGISTER, message!(DeregisterRequest { node_id: "a" })),
         caller.code(&START_TASK, message!(StartTaskRequest { task_id: id, lease_epoch: epoch })),
-        caller.code(
-            &APPEND_LOG,
-            message!(AppendLogRequest { task_id: id, lease_epoch: epoch, data: "forged" }),
-        ),
+        caller.code(&WRITE_LOG, message!(WriteLogRequest { task_id: id, lease_epoch: epoch })),
         caller.code(&REPORT_TASK_RESULT, report(epoch)),
     ];
     assert_eq!(codes, [DENIED; 7]);

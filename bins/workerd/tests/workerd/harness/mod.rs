@@ -34,14 +34,15 @@ pub(crate) struct Script {
     pub(crate) artifact_fetches: usize,
     pub(crate) started: Vec<(String, u64)>,
     pub(crate) reports: Vec<ReportTaskResultRequest>,
-    /// Stored logs by artifact id.
-    pub(crate) kept: BTreeMap<String, Vec<u8>>,
+    /// Uploaded pieces that no log has yet, by artifact id.
+    pub(crate) log_pieces: BTreeMap<u64, Vec<u8>>,
+    pub(crate) is_before_whole_logs: bool,
     /// Stored outputs by name.
     pub(crate) stored: BTreeMap<String, Vec<u8>>,
     /// While this is set, uploads of outputs fail, and it counts them.
     pub(crate) failed_uploads: Option<usize>,
-    /// Live logs by lease epoch.
-    pub(crate) logs: BTreeMap<u64, Vec<u8>>,
+    /// By lease epoch.
+    pub(crate) logs: BTreeMap<u64, (Vec<u8>, LogExtent)>,
     pub(crate) heartbeats: Vec<HeartbeatRequest>,
     /// Replaces `TTL_MS`.
     pub(crate) lease_ttl_ms: Option<u32>,
@@ -133,29 +134,35 @@ impl ControlPlane for FakeControlPlane {
         self.change(|script| script.reports.push(request.clone()));
         Ok(ReportTaskResultResponse::new())
     }
-    fn append_log(
-        &self,
-        request: &AppendLogRequest,
-    ) -> Result<AppendLogResponse, ControlPlaneError> {
+    fn write_log(&self, lease: &LeaseId, write: &LogWrite) -> Result<LogExtent, ControlPlaneError> {
         self.change(|script| {
-            let log = script.logs.entry(request.lease_epoch).or_default();
-            assert_eq!(request.offset, log.len() as u64, "pieces arrive in order");
-            log.extend_from_slice(&request.data);
-        });
-        Ok(AppendLogResponse::new())
+            if script.is_before_whole_logs {
+                return Err(ControlPlaneError::Unimplemented("WriteLog".to_owned()));
+            }
+            let piece = script.log_pieces.remove(&write.artifact_id);
+            let (log, extent) = script.logs.entry(lease.epoch).or_default();
+            assert!(write.offset <= log.len() as u64, "the log has no gap");
+            log.truncate(write.offset as usize);
+            log.extend_from_slice(piece.as_ref().unwrap_or(&write.data));
+            extent.end = log.len() as u64;
+            if piece.is_some() {
+                extent.inline_from = extent.end;
+            }
+            Ok(extent.clone())
+        })
     }
     fn deregister(&self, _: &DeregisterRequest, _: Duration) -> Result<(), ControlPlaneError> {
         self.change(|script| script.deregistered = true);
         Ok(())
     }
-    fn put_log(&self, bytes: Vec<u8>) -> Result<String, ControlPlaneError> {
+    fn put_log(&self, bytes: Vec<u8>) -> Result<u64, ControlPlaneError> {
         assert!(
             !bytes.starts_with(b"panic now"),
             "the test asks for a panic in the thread of the attempt"
         );
         Ok(self.change(|script| {
-            let id = format!("log-{}", script.kept.len());
-            script.kept.insert(id.clone(), bytes);
+            let id = script.log_pieces.last_key_value().map_or(1, |(id, _)| id + 1);
+            script.log_pieces.insert(id, bytes);
             id
         }))
     }

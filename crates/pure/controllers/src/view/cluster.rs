@@ -165,6 +165,7 @@ impl View {
             | Table::Archive
             | Table::ArchivedRound
             | Table::Checkpoints
+            | Table::LogPiece
             | Table::ArtifactByJob
             | Table::ArtifactReference
             | Table::RemovalCursor

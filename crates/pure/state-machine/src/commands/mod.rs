@@ -18,6 +18,7 @@ use raftgrid_proto::v1::Command_oneof_kind as Kind;
 
 use crate::error::{Fault, Handled};
 use crate::machine::Machine;
+use crate::versions::WHOLE_LOGS;
 
 pub(crate) use access::tokens::check_proof;
 pub use artifacts::artifact_deletion::{BUNDLE_KIND, LOG_KIND, SHARD_STATE_KIND, UPDATE_KIND};
@@ -51,6 +52,7 @@ pub fn minimum_version(kind: &Kind) -> u64 {
         {
             crate::next_version::SINCE
         }
+        Kind::write_log(_) => WHOLE_LOGS,
         Kind::submit_task(_)
         | Kind::assign(_)
         | Kind::start(_)
@@ -160,6 +162,7 @@ fn handle(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
         Kind::start(command) => tasks::launch::start(machine, command),
         Kind::pin(command) => tasks::pins::pin(machine, command),
         Kind::update_checkpoints(command) => tasks::checkpoint_updates::update(machine, command),
+        Kind::write_log(command) => tasks::logs::write(machine, command),
         Kind::report_result(command) => tasks::task_results::report(machine, command),
         Kind::expire_lease(command) => tasks::task_results::expire(machine, command),
         Kind::cancel_task(command) => tasks::task_stops::cancel(machine, command),

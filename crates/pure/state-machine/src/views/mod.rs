@@ -21,6 +21,7 @@ mod kv;
 mod kv_events;
 mod kv_range;
 mod largest;
+mod logs;
 mod nodes;
 mod open_round;
 mod queues;
@@ -69,6 +70,7 @@ pub use kv_range::{
     KvBudget, KvCount, KvRange, KvRangeError, key_value, kv_hash, kv_page, kv_range,
 };
 pub use largest::largest;
+pub use logs::{log_piece_before, log_piece_from};
 pub use nodes::{NodePage, get_node, list_nodes, node_row, node_rows};
 pub use open_round::open_round;
 pub use queues::{get_queue, list_queues};

@@ -1,6 +1,8 @@
 //! Logs of attempts, and problems of nodes.
 
 use crate::common::*;
+use protobuf::Message as _;
+use raftgrid_proto::limits::{LOG_HEAD_BYTES, LOG_PIECE_BYTES_MAX, LOG_TAIL_BYTES};
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 use raftgrid_state_machine::views;
 
@@ -22,7 +24,7 @@ fn state(world: &World, id: &str) -> ArtifactState {
 }
 
 #[test]
-fn the_logs_of_the_newest_attempts_stay_until_the_task_is_deleted() {
+fn the_reported_logs_of_the_newest_attempts_stay_until_the_task_is_deleted() {
     let mut world = World::with_nodes();
     world.ok(submit("t", |spec| {
         spec.max_retries = 8;
@@ -40,6 +42,107 @@ fn the_logs_of_the_newest_attempts_stay_until_the_task_is_deleted() {
     assert!(logs[1..].iter().all(|id| state(&world, id) == ArtifactState::ARTIFACT_COMMITTED));
     delete(&mut world, "t");
     assert!(logs.iter().all(|id| state(&world, id) == ArtifactState::ARTIFACT_DELETING));
+}
+
+fn write(epoch: u64, write: LogWrite) -> Kind {
+    let write = Some(write).into();
+    Kind::write_log(WriteLog { task_id: "t".into(), epoch, write, ..WriteLog::default() })
+}
+
+fn inline(offset: u64, text: &str) -> LogWrite {
+    LogWrite { offset, data: text.into(), ..LogWrite::default() }
+}
+
+/// Stores an artifact of this size, and returns the write that adds it to a log.
+fn piece(world: &mut World, offset: u64, total_bytes: u64) -> LogWrite {
+    let Kind::begin_artifact(upload) = begin("", "log", "", "piece") else { unreachable!() };
+    let upload = BeginArtifact { total_bytes, expires_ms: world.now_ms + 1, ..upload };
+    let artifact_id = world.ok(Kind::begin_artifact(upload)).number;
+    world.ok(commit_artifact(artifact_id, "piece"));
+    LogWrite { offset, artifact_id, ..LogWrite::default() }
+}
+
+/// Returns the end of the log after the write, and where its inline bytes begin.
+fn extent(world: &mut World, epoch: u64, new: LogWrite) -> (u64, u64) {
+    let extent =
+        LogExtent::parse_from_bytes(&world.ok(write(epoch, new)).data).expect("it decodes");
+    (extent.end, extent.inline_from)
+}
+
+fn pieces(world: &World, attempt: u32) -> Vec<LogPieceRow> {
+    let row = world.row("t");
+    let from = |offset| views::log_piece_from(&world.rows, &row, attempt, offset).expect("memory");
+    std::iter::successors(from(0), |piece| from(piece.offset + piece.bytes)).collect()
+}
+
+#[test]
+fn a_write_adds_only_the_bytes_that_the_log_lacks() {
+    let mut world = World::with_nodes();
+    let epoch = world.running("t", |_| ());
+    for (offset, text, end) in [(0, "abc", 3), (0, "abc", 3), (2, "cde", 5), (9, "j", 10)] {
+        assert_eq!(extent(&mut world, epoch, inline(offset, text)), (end, 0));
+    }
+    let stored: Vec<_> = pieces(&world, 1).into_iter().map(|it| (it.offset, it.data)).collect();
+    assert_eq!(stored, [(0, b"abcde".to_vec()), (9, b"j".to_vec())]);
+    world.must(write(epoch + 1, inline(10, "k")), Outcome::STALE_LEASE);
+    world.must(write(epoch, inline(u64::MAX, "k")), Outcome::INVALID);
+}
+
+#[test]
+fn an_artifact_replaces_the_inline_bytes_and_makes_room_for_more() {
+    let mut world = World::with_nodes();
+    let epoch = world.running("t", |_| ());
+    let text = "x".repeat(64 << 10);
+    let end = (0..8).fold(0, |end, _| extent(&mut world, epoch, inline(end, &text)).0);
+    world.must(write(epoch, inline(end, "y")), Outcome::PRECONDITION);
+    for (offset, bytes) in [(0, end - 1), (1, end)] {
+        let unfit = piece(&mut world, offset, bytes);
+        assert_eq!(extent(&mut world, epoch, unfit), (end, 0));
+    }
+    let whole = piece(&mut world, 0, end + 5);
+    for _ in 0..2 {
+        assert_eq!(extent(&mut world, epoch, whole.clone()), (end + 5, end + 5));
+    }
+    assert_eq!(extent(&mut world, epoch, inline(end + 5, "y")), (end + 6, end + 5));
+    let ids: Vec<u64> = pieces(&world, 1).iter().map(|piece| piece.artifact_id).collect();
+    assert_eq!(ids, [whole.artifact_id, 0]);
+    let artifact = views::artifact_row(&world.rows, whole.artifact_id).expect("memory");
+    assert_eq!(artifact.expect("it is kept").expires_ms, 0);
+}
+
+#[test]
+fn of_a_log_beyond_the_limit_the_start_and_the_end_stay() {
+    let mut world = World::with_nodes();
+    let epoch = world.running("t", |_| ());
+    let size = LOG_PIECE_BYTES_MAX;
+    let offsets = [0, 1, 2, 3].map(|number| LOG_HEAD_BYTES - size + number * size);
+    let writes = offsets.map(|offset| piece(&mut world, offset, size));
+    for new in &writes {
+        extent(&mut world, epoch, new.clone());
+    }
+    let kept: Vec<u64> = pieces(&world, 1).iter().map(|piece| piece.offset).collect();
+    assert_eq!(kept, [offsets[0], offsets[3] + size - LOG_TAIL_BYTES]);
+    assert_eq!(state(&world, &writes[1].artifact_id.to_string()), ArtifactState::ARTIFACT_DELETING);
+}
+
+#[test]
+fn the_logs_of_all_attempts_stay_until_the_task_is_deleted() {
+    let mut world = World::with_nodes();
+    world.ok(submit("t", |_| ()));
+    let mut artifacts = Vec::new();
+    for _ in 0..12 {
+        let epoch = world.assign("t", "node-a");
+        let first = piece(&mut world, 0, 9);
+        artifacts.push(first.artifact_id.to_string());
+        extent(&mut world, epoch, first);
+        extent(&mut world, epoch, inline(9, "its machine is lost"));
+        world.ok(report("t", epoch, TaskStatus::FAILED, |report| report.infrastructure = true));
+    }
+    assert!((1..=12).all(|attempt| pieces(&world, attempt).len() == 2));
+    world.ok(cancel("t"));
+    delete(&mut world, "t");
+    assert!(artifacts.iter().all(|id| state(&world, id) == ArtifactState::ARTIFACT_DELETING));
+    assert!(world.rows.iter().all(|(table, ..)| table != raftgrid_state_machine::Table::LogPiece));
 }
 
 fn delete(world: &mut World, task_id: &str) {

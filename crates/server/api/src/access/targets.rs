@@ -111,7 +111,7 @@ targets! {
         => |it| [Target::Node(it.node_id.clone()), given(&it.get_node().node_id).map(Target::Node)];
     PollTaskRequest, DeregisterRequest => |it| [Target::Node(it.node_id.clone())];
     FindOwnersRequest => |it| [Target::Node(it.node_id.clone())];
-    StartTaskRequest, ReportTaskResultRequest, AppendLogRequest, NextShardsRequest, PinRequest,
+    StartTaskRequest, ReportTaskResultRequest, WriteLogRequest, NextShardsRequest, PinRequest,
     UpdateCheckpointsRequest, GetSecretsRequest
         => |it| [attempt(&it.task_id, it.lease_epoch)];
     DrainNodeRequest, SetMaintenanceRequest, JoinRequest => |it| [named("node", &it.node_id)];

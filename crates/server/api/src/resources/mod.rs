@@ -4,7 +4,6 @@ pub(crate) mod batcher;
 pub(crate) mod budget;
 pub(crate) mod connections;
 pub(crate) mod lighthouses;
-pub(crate) mod log_files;
 pub(crate) mod pool;
 pub(crate) mod resumable_uploads;
 pub(crate) mod stalls;

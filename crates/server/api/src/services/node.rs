@@ -29,7 +29,7 @@ pub(crate) fn register(router: Router) -> Router {
         )
         .unary(&methods::REPORT_TASK_RESULT, report)
         .unary(&methods::START_TASK, start)
-        .unary(&methods::APPEND_LOG, logs::append)
+        .unary(&methods::WRITE_LOG, logs::write)
         .unary(&methods::PIN, pin)
         .unary(&methods::UPDATE_CHECKPOINTS, update_checkpoints)
         .unary(&methods::FIND_OWNERS, super::file_owners::find)

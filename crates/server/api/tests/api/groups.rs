@@ -140,27 +140,6 @@ fn a_quota_refuses_with_a_code_that_clients_do_not_retry() {
 }
 
 #[test]
-fn a_task_does_not_inherit_the_log_of_a_deleted_one() {
-    let node = start(1, 1);
-    let mut log =
-        AppendLogRequest { task_id: "t".into(), lease_epoch: 5, ..AppendLogRequest::default() };
-    log.data = b"secret of the task that had this id".to_vec();
-    node.call(&methods::APPEND_LOG, &log).expect("appended");
-    let anna = User::submitter(&node, ANNA);
-    anna.call(
-        &methods::SUBMIT_TASK,
-        &SubmitTaskRequest { task_id: "t".into(), ..submission(b"{}") },
-    )
-    .expect("accepted");
-    let request = StreamLogsRequest { task_id: "t".into(), ..StreamLogsRequest::default() };
-    let stream = anna
-        .client
-        .server_streaming(&methods::STREAM_LOGS.method, &request, anna.option())
-        .expect("started");
-    assert!(block_on(stream.try_collect::<Vec<_>>()).expect("streamed").is_empty());
-}
-
-#[test]
 fn a_download_of_a_model_tells_the_replica_the_callers_group() {
     let node = start(1, 1);
     let anna = User::submitter(&node, ANNA);

@@ -26,7 +26,7 @@ export function taskLog(live, getTask, title = 'Log') {
     const added = decoder.decode(data, { stream: true });
     if (chunk.truncated && offset > 0) text.appendData('\n…\n');
     text.appendData(added.replace(TERMINAL_CODES, '').replace(/\r\n?/g, '\n'));
-    isShortened ||= chunk.truncated || text.length > CHARACTERS_MAX;
+    isShortened ||= number(chunk.offset) > offset || text.length > CHARACTERS_MAX;
     text.deleteData(0, Math.max(0, text.length - CHARACTERS_MAX));
     offset = number(chunk.offset) + data.length;
     if (isAtEnd) view.scrollTop = view.scrollHeight;
@@ -42,11 +42,12 @@ export function taskLog(live, getTask, title = 'Log') {
     }
     if (!offset) update(body, empty(attempt ? 'No output yet' : 'The task has not started'));
     const request = { taskId: task.taskId, attempt, offset: String(offset), follow: true };
+    if (!offset) request.tail = { lines: String(CHARACTERS_MAX), bytesMax: String(CHARACTERS_MAX) };
     try {
       if (attempt)
         for await (const chunk of stream('TaskService/StreamLogs', request, signal)) append(chunk);
     } catch (error) {
-      // A new attempt has just begun, or the log has expired.
+      // The task has just been deleted.
       if (error.code !== 'NOT_FOUND') throw error;
     }
     if (!hasTaskEnded(task)) return undefined;

@@ -13,22 +13,22 @@ pub struct Logs {
     /// Name of the job [default: your newest one]
     #[structopt(value_name = "JOB")]
     pub job: Option<String>,
-    /// Continue until the job ends; this is the default
-    #[structopt(short, long, conflicts_with_all = &["no-follow", "tail"])]
+    /// Continue until the job ends; this is the default without --tail
+    #[structopt(short, long, conflicts_with = "no-follow")]
     pub follow: bool,
     /// Print only the output so far
     #[structopt(long)]
     pub no_follow: bool,
-    /// Print only the last N lines of each task
-    #[structopt(long, value_name = "N")]
-    pub tail: Option<usize>,
+    #[structopt(flatten)]
+    pub choice: logs::Choice,
 }
 
 pub fn run(context: &Context, args: Logs) -> Result<()> {
     exit_on_interrupt();
     let client = context.client()?;
     let name = args.job.map_or_else(|| newest_own_job(&client), Ok)?;
-    logs::run(context, &client, &name, !args.no_follow && args.tail.is_none(), args.tail)
+    let follow = args.follow || !(args.no_follow || args.choice.tail.is_some());
+    logs::run(context, &client, &name, follow, args.choice)
 }
 
 fn newest_own_job(client: &Client) -> Result<String> {

@@ -2,17 +2,16 @@
 //! ml-code/src/raftgrid/flower.
 
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 use raftgrid_client::Client;
 use raftgrid_proto::sites;
-use raftgrid_proto::v1::LogChunk;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
-use raftgrid_terminal::output::{Output, raw};
+use raftgrid_terminal::output::Output;
 use serde_json::json;
 use structopt::StructOpt;
 
+use super::logs::print_log;
 use super::submit::submit_spec;
 use super::upload::upload;
 use super::waiting::WaitingReasons;
@@ -249,23 +248,8 @@ fn job_text(args: &Run) -> String {
 
 /// Prints the log of each attempt until the task ends. The run continues if that fails.
 fn follow_log(client: &Client, task: &str, output: Output) {
-    let mut end = 0;
-    loop {
-        let began = Instant::now();
-        let from = end;
-        let mut print = |chunk: &LogChunk| {
-            end = chunk.get_offset() + chunk.get_data().len() as u64;
-            raw(chunk.get_data());
-        };
-        match client.stream_logs(task, None, from, true, &mut print) {
-            Ok(()) => return,
-            // A stream has a time limit, and a run has none.
-            Err(_) if began.elapsed() > client.config().stream_timeout / 2 => {}
-            Err(error) => {
-                output.note(format_args!("failed to read the log of task {task}: {error}"));
-                return;
-            }
-        }
+    if let Err(error) = print_log(client, task, None, true) {
+        output.note(format_args!("failed to read the log of task {task}: {error}"));
     }
 }
 

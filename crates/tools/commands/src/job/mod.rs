@@ -59,9 +59,8 @@ pub enum Job {
         /// Continue until the job ends
         #[structopt(short, long)]
         follow: bool,
-        /// Print only the last N lines of each task
-        #[structopt(long, value_name = "N", conflicts_with = "follow")]
-        tail: Option<usize>,
+        #[structopt(flatten)]
+        choice: logs::Choice,
     },
     /// Print a line for each round until the job ends
     Watch(Name),
@@ -147,8 +146,8 @@ pub fn run(context: &Context, command: Job) -> Result<()> {
             rounds::note_kept_files(context, response.get_tasks());
             Ok(())
         }
-        Job::Logs { job, follow, tail } => {
-            logs::run(context, &context.client()?, &job.name, follow, tail)
+        Job::Logs { job, follow, choice } => {
+            logs::run(context, &context.client()?, &job.name, follow, choice)
         }
         Job::Watch(Name { name }) => {
             rounds::verdict(&rounds::follow(context, &context.client()?, &name, true)?)

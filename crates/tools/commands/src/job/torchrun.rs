@@ -72,7 +72,7 @@ pub fn run(context: &Context, args: &Torchrun) -> Result<()> {
     }
     context.output.note(format_args!("job {name} submitted; it goes on if you press Ctrl-C"));
     let reasons = WaitingReasons::start(client.clone(), name.to_owned(), context.output);
-    logs::run(context, &client, name, true, None)?;
+    logs::run(context, &client, name, true, logs::Choice::default())?;
     drop(reasons);
     super::wait(context, &client, name)
 }

@@ -10,7 +10,6 @@ pub mod run;
 pub mod spec_flags;
 pub(crate) mod task_table;
 
-use raftgrid_client::Client;
 use raftgrid_proto::v1::{
     CheckpointStatus, ExplainTaskResponse, ListTasksRequest, RetryTaskRequest, Task as TaskMessage,
     TaskStatus, TimelineEvent,
@@ -18,7 +17,7 @@ use raftgrid_proto::v1::{
 use raftgrid_rpc::methods::RETRY_TASK;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
-use raftgrid_terminal::output::{Output, ago, line, raw, word};
+use raftgrid_terminal::output::{Output, ago, line, word};
 use serde_json::{Value, json};
 use structopt::StructOpt;
 use structopt::clap::AppSettings;
@@ -45,7 +44,7 @@ pub enum Task {
         #[structopt(short, long)]
         follow: bool,
         /// Number of the attempt, from 1 [default: the newest]
-        #[structopt(long, value_name = "N", conflicts_with = "follow")]
+        #[structopt(long, value_name = "N")]
         attempt: Option<u32>,
     },
     /// Stop a task
@@ -281,51 +280,12 @@ fn retried(id: &str, task: &TaskMessage) -> String {
 
 fn logs(context: &Context, id: &str, attempt: Option<u32>, follow: bool) -> Result<()> {
     let client = context.client()?;
-    match print_log(&client, id, attempt, follow)? {
-        0 => without_log(context, &client, id),
-        _ => Ok(()),
+    if !crate::job::logs::print_log(&client, id, attempt, follow)? {
+        context.output.note(match client.get_task(id)?.get_attempt() {
+            0 => format!("task {id} has no log: it has not run yet (gridctl task describe {id})"),
+            _ => format!("task {id} has no log: it printed nothing, or its log is no longer kept"),
+        });
     }
-}
-
-/// Prints the log of a task. If `follow`, continues until the task ends. Returns the length in
-/// bytes.
-fn print_log(client: &Client, id: &str, attempt: Option<u32>, follow: bool) -> Result<u64> {
-    let mut end = 0;
-    client.stream_logs(id, attempt, 0, follow, &mut |chunk| {
-        if chunk.get_truncated() || chunk.get_offset() > end {
-            raw(format!("[no replica that answers has bytes {end} to {}]\n", chunk.get_offset())
-                .as_bytes());
-        }
-        end = chunk.get_offset() + chunk.get_data().len() as u64;
-        raw(chunk.get_data());
-    })?;
-    Ok(end)
-}
-
-/// Says why a task has no log. The replica that was asked has also asked the others, so only a
-/// replica that doesn't answer can still have the log.
-fn without_log(context: &Context, client: &Client, id: &str) -> Result<()> {
-    let task = client.get_task(id)?;
-    let members = client.members()?;
-    let addresses = members
-        .iter()
-        .map(|member| member.get_client_address())
-        .filter(|address| !address.is_empty());
-    let unresponsive: Vec<&str> =
-        addresses.filter(|address| client.cluster_state(address).is_err()).collect();
-    if !unresponsive.is_empty() {
-        return Err(Failure::new(
-            format!(
-                "no log of task {id} was found, but {} does not answer and may have it",
-                unresponsive.join(", ")
-            ),
-            "gridctl cluster status, and the same command when it is back",
-        ));
-    }
-    context.output.note(match task.get_attempt() {
-        0 => format!("task {id} has no log: it has not run yet (gridctl task describe {id})"),
-        _ => format!("task {id} has no log: it printed nothing, or its log is no longer kept"),
-    });
     Ok(())
 }
 

@@ -16,7 +16,7 @@ use structopt::StructOpt;
 
 use super::checkpoints::CheckpointFlags;
 use super::placement;
-use super::{print_log, show};
+use super::show;
 use crate::context::Context;
 use crate::job::upload::upload;
 use crate::job::waiting::WaitingReasons;
@@ -85,7 +85,7 @@ pub fn run(context: &Context, args: &Run) -> Result<()> {
             let _reasons = WaitingReasons::for_task(client.clone(), id.clone(), context.output);
             let prints_log = args.task_type.is_none() && context.output == Output::Table;
             if prints_log {
-                print_log(&client, &id, None, true)?;
+                logs::print_log(&client, &id, None, true)?;
             }
             let task = wait(&client, &id)?;
             if !prints_log {
@@ -95,7 +95,7 @@ pub fn run(context: &Context, args: &Run) -> Result<()> {
         }
         Submitted::Gang(name, _) => {
             let reasons = WaitingReasons::start(client.clone(), name.clone(), context.output);
-            logs::run(context, &client, &name, true, None)?;
+            logs::run(context, &client, &name, true, logs::Choice::default())?;
             drop(reasons);
             job::wait(context, &client, &name)
         }

@@ -14,7 +14,7 @@ use crate::check::state::States;
 const EMPTYING_US: u64 = 120_000_000;
 
 /// Tables that have rows only for jobs, tasks and schedules.
-const TABLES: [Table; 22] = [
+const TABLES: [Table; 23] = [
     Table::Task,
     Table::TaskById,
     Table::TaskByStatus,
@@ -34,6 +34,7 @@ const TABLES: [Table; 22] = [
     Table::Archive,
     Table::ArchivedRound,
     Table::Checkpoints,
+    Table::LogPiece,
     Table::Retention,
     Table::ArtifactByJob,
     Table::ArtifactReference,

@@ -111,7 +111,7 @@ impl ControlPlane for FakeControlPlane {
     ) -> Result<ReportTaskResultResponse, ControlPlaneError> {
         unused()
     }
-    fn append_log(&self, _: &AppendLogRequest) -> Result<AppendLogResponse, ControlPlaneError> {
+    fn write_log(&self, _: &LeaseId, _: &LogWrite) -> Result<LogExtent, ControlPlaneError> {
         unused()
     }
     fn deregister(&self, _: &DeregisterRequest, _: Duration) -> Result<(), ControlPlaneError> {

@@ -62,7 +62,7 @@ pub struct Exit {
     /// The failure is this machine's, for example a missing program. Another node may be able to
     /// run the task.
     pub node_failed: bool,
-    /// Artifact id of the attempt's log; empty if none was stored.
+    /// Artifact id of the attempt's log, if the cluster took no write. Otherwise it is empty.
     pub log_artifact: String,
     /// Ids of the outputs that this attempt has stored.
     pub output_artifacts: Vec<String>,

@@ -8,6 +8,7 @@ pub(crate) mod home;
 pub(crate) mod inputs;
 pub(crate) mod left_files;
 pub(crate) mod leftovers;
+pub(crate) mod log_writer;
 pub(crate) mod logs;
 pub mod model_cache;
 mod model_files;

@@ -13,8 +13,8 @@ use crossbeam::channel::bounded;
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::exit_code;
 use raftgrid_proto::groups::group_of;
-use raftgrid_proto::v1::Task;
-use slog::{debug, warn};
+use raftgrid_proto::v1::{LogExtent, LogWrite, Task};
+use slog::warn;
 
 use super::confinement::Confinement;
 use super::control::Control;
@@ -29,10 +29,11 @@ use super::stage::{CODE_FOLDER, INPUTS_FOLDER, Program, Stage, Staged};
 use super::supervisor::{Ended, Supervisor};
 use super::task_data::{SetupError, os_error};
 use crate::checkpoints::member::Member;
-use crate::control_plane::control_plane_of;
+use crate::control_plane::{ControlPlaneError, control_plane_of};
 use crate::executor::{Exit, LeaseId};
 use crate::files::home::Home;
 use crate::files::leftovers::Leftovers;
+use crate::files::log_writer::{LogTarget, LogWriter};
 use crate::files::logs::AttemptLog;
 use crate::files::task_files::TaskFiles;
 use crate::files::{disk, folders};
@@ -61,7 +62,14 @@ pub(crate) fn run(shared: &Shared, lease: &LeaseId, task: &Task, control: &Contr
         );
         attempt.log.append(line.as_bytes());
     }
-    let mut exit = attempt.run().unwrap_or_else(SetupError::exit);
+    let log = attempt.log.clone();
+    let mut writer = LogWriter::new(&log, ClusterLog { shared, lease });
+    let mut exit = std::thread::scope(|scope| {
+        let (_runs, ended) = bounded(0);
+        let writer = &mut writer;
+        scope.spawn(move || writer.follow(&ended));
+        attempt.run().unwrap_or_else(SetupError::exit)
+    });
     if attempt.user.is_some() {
         // The folder stays for a while, and later tasks of the group have the same user.
         if let Err(error) = task_user::close(&folder) {
@@ -73,8 +81,25 @@ pub(crate) fn run(shared: &Shared, lease: &LeaseId, task: &Task, control: &Contr
             );
         }
     }
-    exit.log_artifact = attempt.keep_log();
+    exit.log_artifact = writer.finish(control).map(|id| id.to_string()).unwrap_or_default();
     exit
+}
+
+/// The log of an attempt in the cluster.
+struct ClusterLog<'a> {
+    shared: &'a Shared,
+    lease: &'a LeaseId,
+}
+
+impl LogTarget for ClusterLog<'_> {
+    /// The attempt's own token makes the artifact belong to its group.
+    fn put_artifact(&self, bytes: Vec<u8>) -> Result<u64, ControlPlaneError> {
+        control_plane_of(&self.shared.control_plane, self.lease).put_log(bytes)
+    }
+
+    fn write(&self, write: &LogWrite) -> Result<LogExtent, ControlPlaneError> {
+        self.shared.control_plane.write_log(self.lease, write)
+    }
 }
 
 /// Deletes what an attempt no longer needs after its end. Its log and the files it wrote into its
@@ -87,7 +112,7 @@ pub(crate) fn clean(folder: &Path, home: &Path) {
     Home::remove(home);
 }
 
-/// A running attempt. Dropping it ends its log, and removes its note.
+/// A running attempt. Dropping it removes its note.
 struct Attempt<'a> {
     shared: &'a Shared,
     lease: &'a LeaseId,
@@ -139,7 +164,6 @@ impl<'a> Attempt<'a> {
         let note = Note { tag, worker: shared.generation };
         orphans::write(&shared.notes_folder, &lease.file_name(), note)
             .map_err(os_error("note the process"))?;
-        shared.shipper.add(lease.clone(), attempt.log.clone());
         Ok(attempt)
     }
 
@@ -403,30 +427,10 @@ impl<'a> Attempt<'a> {
             ..Exit::default()
         }
     }
-
-    /// Stores the log where it outlives this worker. Returns its artifact id, or "" if it wasn't
-    /// stored.
-    fn keep_log(&self) -> String {
-        let kept = self.log.kept();
-        if kept.is_empty() || !self.control.has_lease() {
-            return String::new();
-        }
-        let stored = control_plane_of(&self.shared.control_plane, self.lease).put_log(kept);
-        stored.unwrap_or_else(|error| {
-            debug!(
-                self.shared.logger,
-                "failed to store a log";
-                "task_id" => &self.lease.task_id,
-                "error" => %error
-            );
-            String::new()
-        })
-    }
 }
 
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
-        self.log.end();
         if std::thread::panicking() {
             self.keep_note = !orphans::kill_attempt(self.tag);
         }

@@ -14,7 +14,7 @@ use crate::commands::artifacts::artifact_use;
 use crate::commands::artifacts::{artifact_deletion, name_versions, names};
 use crate::commands::kv::writes;
 use crate::commands::lookup;
-use crate::commands::tasks::{checkpoint_folders, dependents, stand_ins};
+use crate::commands::tasks::{checkpoint_folders, dependents, logs, stand_ins};
 use crate::commands::training::{archive, kept_rounds};
 use crate::error::{Fault, Handled};
 use crate::keys;
@@ -162,7 +162,7 @@ fn remove_task(
     if dependents::are_unresolved(machine, row.sequence)? || !remove_outputs(machine, row, left)? {
         return Ok(false);
     }
-    if !checkpoint_folders::remove(machine, row, left)? {
+    if !checkpoint_folders::remove(machine, row, left)? || !logs::remove(machine, row, left)? {
         return Ok(false);
     }
     dependents::stop_waiting(machine, row)?;

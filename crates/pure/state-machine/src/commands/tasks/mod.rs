@@ -8,6 +8,7 @@ pub(crate) mod dependents;
 pub(crate) mod gangs;
 pub(crate) mod launch;
 pub(crate) mod lifecycle;
+pub(crate) mod logs;
 pub(crate) mod pins;
 pub(crate) mod placement_spec;
 pub(crate) mod preemption;

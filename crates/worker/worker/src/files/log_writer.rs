@@ -1,0 +1,144 @@
+//! Sends the log of an attempt to the cluster while it grows.
+//!
+//! Little output goes inline, in a command. More goes as an artifact, which also replaces the
+//! inline bytes before it. Only an open lease can write, so the report waits for the last bytes.
+
+use std::time::{Duration, Instant};
+
+use crossbeam::channel::{Receiver, RecvTimeoutError};
+use raftgrid_proto::limits::{LOG_INLINE_BYTES_MAX, LOG_PIECE_BYTES_MAX, LOG_WRITE_BYTES_MAX};
+use raftgrid_proto::v1::{LogExtent, LogWrite};
+
+use super::logs::{AttemptLog, LogPart};
+use crate::control_plane::ControlPlaneError;
+use crate::limits::{LOG_INLINE_END_BYTES, LOG_INTERVAL, LOG_KEPT_BYTES, LOG_STOP_PATIENCE};
+use crate::process::control::Control;
+
+/// Leaves room for the end of a log, which goes inline if the cluster takes no artifact.
+const INLINE_BYTES: u64 = LOG_INLINE_BYTES_MAX / 2;
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+type Sent<T = ()> = Result<T, ControlPlaneError>;
+
+/// The calls with which one attempt writes its log.
+pub(crate) trait LogTarget {
+    fn put_artifact(&self, bytes: Vec<u8>) -> Sent<u64>;
+    fn write(&self, write: &LogWrite) -> Sent<LogExtent>;
+}
+
+pub(crate) struct LogWriter<'a, T> {
+    log: &'a AttemptLog,
+    target: T,
+    /// What the cluster has confirmed.
+    stored: LogExtent,
+    /// A write without an answer. It is repeated, so that its artifact isn't uploaded again.
+    unconfirmed: Option<LogWrite>,
+}
+
+impl<'a, T: LogTarget> LogWriter<'a, T> {
+    pub(crate) fn new(log: &'a AttemptLog, target: T) -> Self {
+        Self { log, target, stored: LogExtent::default(), unconfirmed: None }
+    }
+
+    /// Sends new output until the sender of `ended` is dropped.
+    pub(crate) fn follow(&mut self, ended: &Receiver<()>) {
+        let runs_after = |time| ended.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
+        while runs_after(LOG_INTERVAL) {
+            let goal = self.log.total_bytes();
+            // After an error, the next turn or `finish` tries again.
+            while self.stored.end < goal
+                && runs_after(Duration::ZERO)
+                && self.send_next(INLINE_BYTES).is_ok()
+            {}
+        }
+    }
+
+    /// Sends the rest. An attempt that is stopped makes others wait, so it soon sends only the end.
+    ///
+    /// A cluster in the middle of an upgrade takes no write. Then this returns the id of an
+    /// artifact with the log, for the report.
+    pub(crate) fn finish(mut self, control: &Control) -> Option<u64> {
+        let began = Instant::now();
+        let total = self.log.total_bytes();
+        while self.stored.end < total || total - self.stored.inline_from > LOG_INLINE_END_BYTES {
+            if !control.has_lease() {
+                return None;
+            }
+            if control.stopped() && began.elapsed() > LOG_STOP_PATIENCE {
+                return self.send_only_end();
+            }
+            match self.send_next(LOG_INLINE_END_BYTES) {
+                Ok(()) => {}
+                Err(ControlPlaneError::Unavailable(_)) => std::thread::sleep(RETRY_PAUSE),
+                Err(ControlPlaneError::StaleLease(_)) => return None,
+                Err(_) => return self.send_only_end(),
+            }
+        }
+        self.log.shorten_file(LOG_KEPT_BYTES);
+        None
+    }
+
+    /// Makes one write. It is an artifact if the log has more than `inline_max` bytes after its
+    /// last one.
+    fn send_next(&mut self, inline_max: u64) -> Sent {
+        let write = match self.unconfirmed.take() {
+            Some(write) => write,
+            None if self.log.total_bytes() - self.stored.inline_from > inline_max => {
+                self.upload(self.next_piece())?
+            }
+            None => inline(self.log.read(self.stored.end, LOG_WRITE_BYTES_MAX as u64)),
+        };
+        let stored = self.target.write(&write).inspect_err(|_| self.unconfirmed = Some(write))?;
+        if stored == self.stored {
+            return Err(ControlPlaneError::Internal("the log took no new byte".to_owned()));
+        }
+        self.stored = stored;
+        Ok(())
+    }
+
+    /// Returns the inline bytes with what follows them, or only the latter if some are gone here.
+    fn next_piece(&self) -> LogPart {
+        let LogExtent { inline_from, end, .. } = self.stored;
+        let piece = self.log.read(inline_from, LOG_PIECE_BYTES_MAX);
+        if piece.offset == inline_from && piece.end() >= end {
+            piece
+        } else {
+            self.log.read(end, LOG_PIECE_BYTES_MAX)
+        }
+    }
+
+    fn upload(&self, piece: LogPart) -> Sent<LogWrite> {
+        if piece.data.is_empty() {
+            return Err(ControlPlaneError::Internal("the inline bytes are gone".to_owned()));
+        }
+        let artifact_id = self.target.put_artifact(piece.data)?;
+        Ok(LogWrite { offset: piece.offset, artifact_id, ..LogWrite::default() })
+    }
+
+    /// The last lines say why a task has ended, so they are worth a gap before them.
+    fn send_only_end(&self) -> Option<u64> {
+        let last = |bytes| self.log.read(self.log.total_bytes().saturating_sub(bytes), bytes);
+        match self.target.write(&inline(last(LOG_WRITE_BYTES_MAX as u64))) {
+            Err(ControlPlaneError::Unimplemented(_) | ControlPlaneError::Precondition(_))
+                if self.stored.end == 0 =>
+            {
+                self.target.put_artifact(marked(last(LOG_PIECE_BYTES_MAX - MARK_BYTES_MAX))).ok()
+            }
+            Ok(_) | Err(_) => None,
+        }
+    }
+}
+
+const MARK_BYTES_MAX: u64 = 100;
+
+/// Returns the bytes of the end of a log, with a line for what is missing before them.
+fn marked(end: LogPart) -> Vec<u8> {
+    match end.offset {
+        0 => end.data,
+        missing => [raftgrid_proto::logs::gap_line(missing).into_bytes(), end.data].concat(),
+    }
+}
+
+fn inline(part: LogPart) -> LogWrite {
+    LogWrite { offset: part.offset, data: part.data, ..LogWrite::default() }
+}
