@@ -116,6 +116,22 @@ fn an_input_is_downloaded_once_and_again_if_a_task_has_changed_it() {
 }
 
 #[test]
+fn an_input_is_at_its_path_in_the_working_folder_and_in_no_output() {
+    let mut bench = bench();
+    bench.control_plane.change(|script| script.artifact = b"rows".to_vec());
+    let line = "cat data/text/train.txt {inputs}/data/text/train.txt model $RAFTGRID_INPUTS/model";
+    let inputs = serde_json::json!({"./data/text/train.txt": "9", "model": "9"});
+    let data = serde_json::json!({"argv": ["sh", "-c", line], "inputs": inputs});
+    let mut reader = task(1, "command", &data.to_string());
+    reader.mut_spec().set_outputs(vec!["data".to_owned()].into());
+    let exit = bench.run(reader);
+    assert!(exit.code == 0 && exit.log.starts_with("rowsrowsrowsrows"), "{exit:?}");
+    let stored = bench.control_plane.change(|script| Vec::from_iter(script.stored.clone()));
+    let [(name, tar)] = &stored[..] else { panic!("{stored:?}") };
+    assert!(name.ends_with("/data.tar") && !String::from_utf8_lossy(tar).contains("train.txt"));
+}
+
+#[test]
 fn a_secret_reaches_only_the_task_that_names_it_and_not_its_log() {
     let mut bench = bench();
     let mut task =

@@ -82,6 +82,8 @@ def _replay(options: argparse.Namespace, private: Path) -> Dict[str, Any]:
     (private / "tmp").mkdir()
     own = {"RAFTGRID_REPLAY": private, "RAFTGRID_ACCESS": access, "TMPDIR": private / "tmp"}
     variables = _process.environment(history, code) | {key: str(own[key]) for key in own}
+    if history.program.get("inputs"):
+        arguments = [each.replace("{inputs}", str(code.parent / "inputs")) for each in arguments]
     words = _process.command(history, code / history.program["script"], arguments)
     _note(f"replay: shard {history.shard} begins in round {history.kept.steps[0].round}")
     status = _process.run(words, variables, code, keeps_stdout=options.json)
@@ -139,7 +141,7 @@ def _prepare_folder(options: argparse.Namespace, history: History, folder: Path)
     script = history.program["script"]
     if not (code / script).is_file():
         raise Refused(f"the job runs {script}, which is missing; try: --folder DIR, with it")
-    history.download_inputs(folder / "inputs")
+    history.download_inputs(folder / "inputs", code)
     return code
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import struct
+import shutil
 import tarfile
 import tempfile
 from pathlib import Path
@@ -159,28 +160,36 @@ class History:
         if spec.task.bundle_artifact:
             self._unpack(spec.task.bundle_artifact, folder, spec.bundle_digest)
 
-    def download_inputs(self, folder: Path) -> None:
+    def download_inputs(self, folder: Path, code: Path) -> None:
         """Gets the versions that the trainers got, in the form that a worker gives them."""
+        task = self.job.spec.task
+        outputs = [Path(each) for each in (*task.outputs, *task.optional_outputs)]
         for name, reference in self.program.get("inputs", {}).items():
-            if name in ("", ".", "..") or "/" in name:
-                raise Refused(f"the job's input {name!r} has no valid file name")
-            folder.mkdir(exist_ok=True)
-            artifact = self._pinned.get(reference, reference)
-            request = artifact_pb2.StatArtifactRequest(artifact=artifact)
-            info = self._client.call(_ARTIFACTS, "Stat", request).artifact
-            if info.kind == "snapshot":
-                raise Refused(f"the input {name} is a checkpoint folder, which a replay can't get")
-            is_tar = info.kind == "folder" or (info.kind == "output" and info.name.endswith(".tar"))
-            if not is_tar or name.endswith(".tar"):
-                self._download(artifact, folder / name)
-                continue
-            with tempfile.TemporaryDirectory(dir=folder.parent) as temporary:
-                unpacked = Path(temporary, "unpacked")
-                unpacked.mkdir()
-                self._unpack(artifact, unpacked)
-                entries = list(unpacked.iterdir())
-                has_root = len(entries) == 1 and entries[0].is_dir()
-                (entries[0] if has_root else unpacked).rename(folder / name)
+            path = Path(name)
+            if path.is_absolute() or ".." in path.parts or not path.name:
+                raise Refused(f"the job's input {name!r} has no valid path")
+            _make_way(folder, path)
+            self._download_input(self._pinned.get(reference, reference), folder / path)
+            if not any(each.is_relative_to(path) for each in outputs):
+                _make_way(code, path)
+                (code / path).symlink_to(folder / path)
+
+    def _download_input(self, artifact: str, target: Path) -> None:
+        request = artifact_pb2.StatArtifactRequest(artifact=artifact)
+        info = self._client.call(_ARTIFACTS, "Stat", request).artifact
+        if info.kind == "snapshot":
+            raise Refused(f"the input {target.name} has checkpoints, which a replay can't get")
+        is_tar = info.kind == "folder" or (info.kind == "output" and info.name.endswith(".tar"))
+        if not is_tar or target.name.endswith(".tar"):
+            self._download(artifact, target)
+            return
+        with tempfile.TemporaryDirectory(dir=target.parent) as temporary:
+            unpacked = Path(temporary, "unpacked")
+            unpacked.mkdir()
+            self._unpack(artifact, unpacked)
+            entries = list(unpacked.iterdir())
+            has_root = len(entries) == 1 and entries[0].is_dir()
+            (entries[0] if has_root else unpacked).rename(target)
 
     def _unpack(self, artifact: str, folder: Path, sha256: bytes = b"") -> None:
         if not hasattr(tarfile, "data_filter"):
@@ -194,3 +203,15 @@ class History:
         with path.open("wb") as file:
             if not artifacts.get_into(self._client, artifact, file, expected):
                 raise NotFound(f"the step needs artifact {artifact}, which no longer exists")
+
+
+def _make_way(folder: Path, path: Path) -> None:
+    """Makes the folders above `path`, and deletes what is at it. It follows no link."""
+    for above in (folder / each for each in reversed(path.parents)):
+        if above.is_symlink() or above.is_file():
+            above.unlink()
+        above.mkdir(exist_ok=True)
+    target = folder / path
+    if target.is_dir() and not target.is_symlink():
+        shutil.rmtree(target)
+    target.unlink(missing_ok=True)

@@ -35,8 +35,8 @@ pub struct Torchrun {
     /// Folder that the tasks get and start in [default: the script's]
     #[structopt(long, parse(from_os_str), value_name = "DIR")]
     pub folder: Option<PathBuf>,
-    /// Put an artifact or ./PATH into the folder RAFTGRID_INPUTS; repeatable
-    #[structopt(long = "input", value_name = "FILE=ARTIFACT", number_of_values = 1)]
+    /// Put an artifact or a local ./PATH at this path of the working folder; repeatable
+    #[structopt(long = "input", value_name = "PATH=SOURCE", number_of_values = 1)]
     pub inputs: Vec<String>,
     #[structopt(flatten)]
     pub task: SpecFlags,

@@ -84,8 +84,8 @@ pub struct Train {
     /// Keep shard i at the i-th of these sites, such as north,south
     #[structopt(long, value_name = "SITES", require_delimiter = true)]
     pub sites: Vec<String>,
-    /// Put an artifact or ./PATH into each trainer's RAFTGRID_INPUTS; repeatable
-    #[structopt(long = "input", value_name = "FILE=ARTIFACT", number_of_values = 1)]
+    /// Put an artifact or a local ./PATH at this path of the working folder; repeatable
+    #[structopt(long = "input", value_name = "PATH=SOURCE", number_of_values = 1)]
     pub inputs: Vec<String>,
     /// How often to run a trainer again if it fails without progress [default: 3]
     #[structopt(long, value_name = "N")]
@@ -209,17 +209,14 @@ pub(crate) fn submit(client: &Client, args: &Train, output: Output) -> Result<Su
 
 /// Returns the artifacts of `--input` by their file names.
 pub(crate) fn inputs(flags: &[String]) -> Result<BTreeMap<&str, &str>> {
-    let mut inputs = BTreeMap::new();
+    let hint = "--input data/tokens.bin=tokens, once for each path";
+    let invalid = |why: String| Failure::usage(format!("invalid --input: {why}"), hint);
+    let mut pairs = Vec::new();
     for text in flags {
-        let is_new_file =
-            |(file, _): &(&str, &str)| !file.contains('/') && !inputs.contains_key(file);
-        let Some((file, artifact)) = text.split_once('=').filter(is_new_file) else {
-            let hint = "--input tokens.bin=tokens, once for each file name";
-            return Err(Failure::usage(format!("invalid input \"{text}\" for --input"), hint));
-        };
-        inputs.insert(file, artifact);
+        pairs.push(text.split_once('=').ok_or_else(|| invalid(format!("\"{text}\" has no `=`")))?);
     }
-    Ok(inputs)
+    raftgrid_proto::inputs::check_paths(pairs.iter().map(|(path, _)| *path)).map_err(invalid)?;
+    Ok(pairs.into_iter().collect())
 }
 
 /// Turns the flags into a job file, so that `--set` has the same keys.

@@ -44,8 +44,8 @@ pub struct Run {
     /// How often to run the task again if it fails
     #[structopt(long, default_value = "0", value_name = "N")]
     pub max_retries: u32,
-    /// Put an artifact or ./PATH into the folder RAFTGRID_INPUTS; repeatable
-    #[structopt(long = "input", value_name = "FILE=ARTIFACT", number_of_values = 1)]
+    /// Put an artifact or a local ./PATH at this path of the working folder; repeatable
+    #[structopt(long = "input", value_name = "PATH=SOURCE", number_of_values = 1)]
     pub inputs: Vec<String>,
     /// Print the id of the task and do not wait
     #[structopt(short, long)]

@@ -43,7 +43,7 @@ const MODIFIED_S: u64 = 946_684_800;
 const PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) struct InputRequest<'a> {
-    /// The name of the file or folder for the task.
+    /// The path of the file or folder for the task.
     pub(crate) name: &'a str,
     pub(crate) artifact: &'a str,
     pub(crate) group: &'a str,
@@ -53,6 +53,16 @@ pub(crate) struct InputRequest<'a> {
 }
 
 impl InputRequest<'_> {
+    /// Returns `name` as a relative path. `task_data::plan` has checked it.
+    pub(crate) fn path(&self) -> PathBuf {
+        raftgrid_proto::inputs::plain_path(self.name).unwrap_or_default()
+    }
+
+    /// Returns the last part of the path. Only that matters to the cache.
+    fn file_name(&self) -> &str {
+        raftgrid_proto::outputs::name_of(self.name)
+    }
+
     /// Asks the cluster which artifact this input is.
     pub(crate) fn resolve(&self) -> Result<ArtifactInfo, SetupError> {
         let stat = |name: &str| self.control_plane.stat_artifact(name);
@@ -95,7 +105,7 @@ impl InputRequest<'_> {
     pub(crate) fn is_folder(&self, info: &ArtifactInfo) -> bool {
         let is_output = info.kind == "output" && info.name.ends_with(FOLDER_SUFFIX);
         let is_packed = info.kind == FOLDER_KIND || is_output;
-        (is_packed && !self.name.ends_with(FOLDER_SUFFIX)) || info.kind == SNAPSHOT_KIND
+        (is_packed && !self.file_name().ends_with(FOLDER_SUFFIX)) || info.kind == SNAPSHOT_KIND
     }
 }
 
@@ -254,7 +264,8 @@ impl Inputs {
         } else {
             hex::encode(&info.digest)
         };
-        let key = format!("{} {readers:?} {is_folder} {content} {}", request.group, request.name);
+        let name = request.file_name();
+        let key = format!("{} {readers:?} {is_folder} {content} {name}", request.group);
         let key = hex::encode(&Sha256::digest(key)[..16]);
         let slot = self.slots.lock().entry(key.clone()).or_default().clone();
         let mut slot = loop {
@@ -398,7 +409,7 @@ fn seal(
     content: &Path,
     key: String,
 ) -> io::Result<Input> {
-    let path = entry.join(CONTENT).join(request.name);
+    let path = entry.join(CONTENT).join(request.file_name());
     fs::create_dir(entry.join(CONTENT))?;
     fs::set_permissions(
         content,
@@ -419,7 +430,7 @@ fn seal(
     if let Some(user) = request.user {
         user.let_through(entry)?;
     }
-    let marker = Marker { key, name: request.name.to_owned(), census: Census::of(&path)? };
+    let marker = Marker { key, name: request.file_name().to_owned(), census: Census::of(&path)? };
     match path.is_dir() {
         true => rustix::fs::syncfs(File::open(entry)?)?,
         false => File::open(&path)?.sync_all()?,

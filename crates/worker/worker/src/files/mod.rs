@@ -5,6 +5,7 @@ pub(crate) mod disk;
 mod folder_union;
 pub(crate) mod folders;
 pub(crate) mod home;
+pub(crate) mod input_links;
 pub(crate) mod inputs;
 pub(crate) mod left_files;
 pub(crate) mod leftovers;

@@ -209,6 +209,7 @@ impl<'a> Attempt<'a> {
             gpus.keep();
         }
         let mut exit = exit?;
+        staged.remove_input_links(user.as_ref());
         let ending = Ending {
             shared,
             lease,

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use raftgrid_proto::aggregators;
 use raftgrid_proto::exit_code;
 use raftgrid_proto::groups::{group_of, key_prefix};
-use raftgrid_proto::v1::{ArtifactInfo, GangPlace, Job, Task};
+use raftgrid_proto::v1::{GangPlace, Job, Task};
 
 use super::container::{self, Container, Mount};
 use super::control::Control;
@@ -21,6 +21,7 @@ use super::environment::{
 use super::gang::{self, Place};
 use super::helper::{Pin, Run};
 use super::island;
+use super::stage_inputs::ResolvedInput;
 use super::task_data::{PythonWorkload, SetupError, Workload, os_error, plan, script_path};
 use crate::checkpoints::attempt::CheckpointAttempt;
 use crate::checkpoints::folder::CheckpointFolder;
@@ -47,9 +48,6 @@ pub(crate) const CODE_FOLDER: &str = "code";
 /// Folder in the attempt's folder with links to its inputs.
 pub(crate) const INPUTS_FOLDER: &str = "inputs";
 
-/// An input, and the artifact that its name meant when the attempt began.
-type ResolvedInput<'a> = (InputRequest<'a>, ArtifactInfo);
-
 /// What the shim runs.
 pub(crate) enum Program {
     Exec(Vec<String>),
@@ -70,6 +68,8 @@ pub(crate) struct Staged {
     pub(crate) is_private: bool,
     /// The cache keeps them while this exists.
     pub(crate) inputs: Vec<Arc<Input>>,
+    /// The links to them in `folder`, each with its target.
+    pub(crate) input_links: Vec<(PathBuf, PathBuf)>,
     pub(crate) container: Option<Container>,
     /// What the task sees. An engine of containers doesn't enter it, and hides more by itself.
     pub(crate) sandbox: Option<Sandbox>,
@@ -119,13 +119,13 @@ impl<'a> Stage<'a> {
             .transpose()?;
         let code = folder.join(CODE_FOLDER);
         let digest = self.fetch_bundle(control_plane.as_ref(), &code)?;
-        let inputs = self.resolve_inputs(&plan, control_plane.as_ref())?;
-        self.check_policy(&plan, job.as_ref(), &digest, &inputs)?;
+        let resolved = self.resolve_inputs(&plan, control_plane.as_ref())?;
+        self.check_policy(&plan, job.as_ref(), &digest, &resolved)?;
         let bundle = (!digest.is_empty()).then_some(code.as_path());
         let pin =
             |key: &str, value: &str| control.retry(|| shared.control_plane.pin(lease, key, value));
         let venv = self.venv(bundle, &digest, &pin, run)?;
-        let inputs = self.fetch_inputs(&inputs)?;
+        let inputs = self.fetch_inputs(&resolved)?;
         let mut container = self.container(&plan, &inputs, &pin, run)?;
         let member = self.join_checkpoints(&plan, control_plane.as_ref())?;
         let workspace = member.as_ref().map(|member| member.folder.working_folder());
@@ -145,18 +145,17 @@ impl<'a> Stage<'a> {
         let token = crate::random::random_token();
         self.add_variables(&mut variables, &plan, job.as_ref());
         add_raftgrid_variables(&mut variables, shared, &context, &token, digest.clone(), folder);
-        if let (Some(member), Program::Exec(argv)) = (&member, &mut program) {
-            argv.extend(member.folder.resume_args(&task.get_spec().get_checkpoints().resume_args));
-            let checkpoint = member.folder.checkpoint().unwrap_or_default();
-            variables.insert("RAFTGRID_CHECKPOINT".to_owned(), checkpoint);
-        }
+        member.iter().for_each(|member| self.add_resume(member, &mut program, &mut variables));
         let folder = workspace.as_deref().or(bundle).unwrap_or(folder).to_owned();
+        // A workspace belongs to the task's user already.
+        let owner = self.user.filter(|_| workspace.is_some());
+        let input_links = self.link_inputs(&resolved, &inputs, &folder, owner)?;
+        self.name_inputs_folder(&plan, &mut program);
         if let (Some(container), Program::Exec(argv)) = (&container, &mut program) {
             self.enter_container(container, &folder, argv, &mut variables)?;
         }
         shared.table.insert(token, context.clone());
         let sandbox = self.sandbox(&folder, &inputs, venv.as_ref());
-        let _venv = venv;
         let staged = Staged {
             program,
             variables,
@@ -166,11 +165,20 @@ impl<'a> Stage<'a> {
             is_python: plan.python().is_some() && container.is_none(),
             is_private: job.is_some_and(|job| job.get_spec().get_train().private),
             inputs,
+            input_links,
             container,
             sandbox,
-            _venv,
+            _venv: venv,
         };
         Ok((staged, member))
+    }
+
+    /// Tells the program of the checkpoint from which it resumes.
+    fn add_resume(&self, member: &Member<'_>, program: &mut Program, variables: &mut Variables) {
+        let Program::Exec(argv) = program else { return };
+        argv.extend(member.folder.resume_args(&self.task.get_spec().get_checkpoints().resume_args));
+        let checkpoint = member.folder.checkpoint().unwrap_or_default();
+        variables.insert("RAFTGRID_CHECKPOINT".to_owned(), checkpoint);
     }
 
     /// `folder` is the working folder.
@@ -377,28 +385,6 @@ impl<'a> Stage<'a> {
         }
     }
 
-    fn resolve_inputs<'b>(
-        &'b self,
-        plan: &'b Workload,
-        control_plane: &'b dyn ControlPlane,
-    ) -> Result<Vec<ResolvedInput<'b>>, SetupError> {
-        let mut inputs = Vec::new();
-        for (name, artifact) in plan.inputs() {
-            let pinned = self.task.pinned_inputs.iter().find(|pinned| pinned.key == *artifact);
-            let request = InputRequest {
-                name,
-                artifact: pinned.map_or(artifact, |pinned| &pinned.value).as_str(),
-                group: group_of(self.task.get_principal()),
-                user: self.user,
-                control_plane,
-                control: self.control,
-            };
-            let info = request.resolve()?;
-            inputs.push((request, info));
-        }
-        Ok(inputs)
-    }
-
     /// Call it before any code of the task runs. An installation of packages is such code.
     fn check_policy(
         &self,
@@ -421,19 +407,6 @@ impl<'a> Stage<'a> {
             train: job.unwrap_or_default().get_spec().get_train(),
         };
         policy::check(&self.shared.config, &candidate)
-    }
-
-    /// Puts a link to each input into the attempt's folder.
-    fn fetch_inputs(&self, inputs: &[ResolvedInput<'_>]) -> Result<Vec<Arc<Input>>, SetupError> {
-        let folder = self.folder.join(INPUTS_FOLDER);
-        let make_room = |bytes| self.shared.free_space(bytes, Some(self.lease));
-        let fetch = |(request, info): &ResolvedInput<'_>| {
-            let input = self.shared.inputs.get(request, info, &make_room)?;
-            let linked = fs::create_dir_all(&folder)
-                .and_then(|()| std::os::unix::fs::symlink(&input.path, folder.join(request.name)));
-            linked.map(|()| input).map_err(os_error("link an input"))
-        };
-        inputs.iter().map(fetch).collect()
     }
 
     /// Returns `None` if the task has no image.

@@ -77,8 +77,7 @@ pub struct PythonWorkload {
     /// Whether this trainer creates model 0.
     #[serde(default)]
     pub init: bool,
-    /// Artifacts by file name. They are fetched before the script starts, into the folder
-    /// RAFTGRID_INPUTS.
+    /// Artifacts by their paths in the working folder, and in the folder RAFTGRID_INPUTS.
     #[serde(default)]
     pub inputs: BTreeMap<String, String>,
     /// Parameters of an element of a sweep.
@@ -193,7 +192,7 @@ impl Workload {
         }
     }
 
-    /// Returns the artifacts by file name.
+    /// Returns the artifacts by their paths.
     pub(crate) fn inputs(&self) -> impl Iterator<Item = (&String, &String)> {
         let of_command =
             if let Self::Command(command) = self { Some(&command.inputs) } else { None };
@@ -284,19 +283,11 @@ fn check_inputs(inputs: &BTreeMap<String, String>) -> Result<(), SetupError> {
             inputs.len()
         )));
     }
-    let plain = |name: &str| {
-        matches!(Path::new(name).components().collect::<Vec<_>>()[..], [Component::Normal(_)])
-    };
-    match inputs
-        .iter()
-        .find(|(name, artifact)| !plain(name) || name.contains(['/', '\0']) || artifact.is_empty())
-    {
-        Some((name, _)) => Err(invalid(format!(
-            "inputs: `{}` must be a file name, and its value an artifact",
-            name.escape_default()
-        ))),
-        None => Ok(()),
+    if let Some((name, _)) = inputs.iter().find(|(_, artifact)| artifact.is_empty()) {
+        return Err(invalid(format!("inputs: `{}` names no artifact", name.escape_default())));
     }
+    let paths = raftgrid_proto::inputs::check_paths(inputs.keys().map(String::as_str));
+    paths.map_err(|why| invalid(format!("inputs: {why}")))
 }
 
 /// The operating system accepts no zero bytes in arguments and environment.
@@ -430,20 +421,15 @@ mod tests {
                 "python",
                 br#"{"code":"1","inputs":{"../x":"7"}}"#,
                 exit_code::DATA,
-                "`../x` must be a file name",
+                "`../x` must be a path inside",
             ),
             (
                 "train",
                 br#"{"script":"a.py","inputs":{"/tmp/x":"7"}}"#,
                 exit_code::DATA,
-                "`/tmp/x` must be a file name",
+                "`/tmp/x` must be a path inside",
             ),
-            (
-                "python",
-                br#"{"code":"1","inputs":{"x":""}}"#,
-                exit_code::DATA,
-                "its value an artifact",
-            ),
+            ("python", br#"{"code":"1","inputs":{"x":""}}"#, exit_code::DATA, "names no artifact"),
             ("matmul", b"{}", exit_code::DATA, "missing field"),
             ("rust", b"{}", exit_code::USAGE, "unknown task type `rust`"),
             ("command", b"{", exit_code::DATA, "EOF"),
