@@ -154,7 +154,7 @@ def lightning():
     made = pl.Trainer(
         max_epochs=4, callbacks=[saves], logger=False, enable_progress_bar=False, **ranks
     )
-    made.fit(module, torch.utils.data.DataLoader(range(10)), ckpt_path=CHECKPOINT)
+    made.fit(module, torch.utils.data.DataLoader(range(15)), ckpt_path=CHECKPOINT)
     finish(module.parameters())
 
 
