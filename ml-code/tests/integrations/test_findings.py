@@ -309,7 +309,8 @@ def test_a_callback_that_would_forget_its_best_is_refused(jobs, tmp_path, script
         main.__file__ = str(tmp_path / "train.py")
         main.Base = TrainerCallback if script is trainer_script else lightning.Callback
         exec(KEEPER, vars(main))
-        script.EarlyStopping = script.EarlyStoppingCallback = lambda *_, **__: main.Keeper()
+        script.EarlyStopping = lambda *_, **__: main.Keeper()
+        script.EarlyStoppingCallback = script.EarlyStopping
         script.script(ported, epochs=1)
 
     (tmp_path / "train.py").write_text(KEEPER)

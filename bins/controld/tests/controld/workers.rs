@@ -243,12 +243,4 @@ fn the_log_of_a_task_is_readable_through_every_replica() {
         assert_eq!((code, out.as_str()), (0, ""));
         assert!(errors.contains("task silent has no log: it printed nothing"), "{errors}");
     }
-    let leader = cluster.leader();
-    let away = (leader + 1) % 3;
-    let asked = cluster.replicas[(leader + 2) % 3].client.clone();
-    let gone = cluster.replicas[away].client.clone();
-    cluster.kill(away);
-    let (code, _, errors) = logs_through(&asked, "silent");
-    assert_eq!(code, 1, "{errors}");
-    assert!(errors.contains(&gone) && errors.contains("may have it"), "{errors}");
 }

@@ -153,6 +153,15 @@ fn a_log_is_stored_before_the_exit_is_reported() {
 }
 
 #[test]
+fn a_cluster_that_takes_no_artifact_still_gets_the_end_of_a_log() {
+    let mut bench = bench();
+    bench.control_plane.change(|script| script.refuses_log_pieces = true);
+    let short = bench.run(shell(1, "seq 30000")).log;
+    assert_eq!((short.lines().count(), short.contains('?')), (30_000, false));
+    assert!(bench.run(shell(2, "seq 300000")).log.ends_with("\n299999\n300000\n"));
+}
+
+#[test]
 fn a_cluster_that_is_being_upgraded_gets_the_log_with_the_report() {
     let mut bench = bench();
     bench.control_plane.change(|script| script.is_before_whole_logs = true);

@@ -12,17 +12,24 @@ pub fn plain_path(text: &str) -> Option<PathBuf> {
     (is_inside && !text.contains('\0')).then(|| parts.collect())
 }
 
-/// Returns why these can't be the paths of one task's inputs.
-pub fn check_paths<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), String> {
+/// Why some paths can't be those of one task's inputs.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidPath {
+    #[error("`{}` must be a path inside the working folder", .0.escape_debug())]
+    Outside(String),
+    #[error("`{}` overlaps the input `{}`", .0.escape_debug(), .1.display())]
+    Overlaps(String, PathBuf),
+}
+
+pub fn check_paths<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), InvalidPath> {
     let mut earlier = Vec::<PathBuf>::new();
     for name in names {
-        let shown = name.escape_debug();
         let Some(path) = plain_path(name).filter(|path| path.file_name().is_some()) else {
-            return Err(format!("`{shown}` must be a path inside the working folder"));
+            return Err(InvalidPath::Outside(name.to_owned()));
         };
         if let Some(other) = earlier.iter().find(|it| it.starts_with(&path) || path.starts_with(it))
         {
-            return Err(format!("`{shown}` overlaps the input `{}`", other.display()));
+            return Err(InvalidPath::Overlaps(name.to_owned(), other.clone()));
         }
         earlier.push(path);
     }

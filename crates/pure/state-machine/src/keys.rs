@@ -2,7 +2,7 @@
 //! their layout never changes.
 
 use raftgrid_proto::groups::{SHARED, group_of};
-use raftgrid_proto::v1::{RetentionClass, ShardAssignment, TaskStatus};
+use raftgrid_proto::v1::{RetentionClass, ShardAssignment, TaskRow, TaskStatus};
 
 /// The key in tables with one row.
 pub const ONLY: &[u8] = &[0];
@@ -28,9 +28,15 @@ pub fn pair(first: u64, second: u64) -> Vec<u8> {
     [first.to_be_bytes(), second.to_be_bytes()].concat()
 }
 
+/// The number under which a task has its logs. A resume gives the task a new sequence, but the
+/// logs stay where they are.
+pub fn log_sequence(task: &TaskRow) -> u64 {
+    if task.log_sequence == 0 { task.sequence } else { task.log_sequence }
+}
+
 /// Key in `LogPiece`.
-pub fn log_piece(task_sequence: u64, attempt: u32, offset: u64) -> Vec<u8> {
-    [pair(task_sequence, attempt.into()), number(offset)].concat()
+pub fn log_piece(task: &TaskRow, attempt: u32, offset: u64) -> Vec<u8> {
+    [pair(log_sequence(task), attempt.into()), number(offset)].concat()
 }
 
 /// Key in `TaskByStatus`.

@@ -51,11 +51,11 @@ pub(crate) fn each<M: Message>(
 /// Returns the last piece of an attempt's log that begins before `offset`.
 pub(crate) fn log_piece_before(
     rows: &dyn Rows,
-    task_sequence: u64,
+    task: &TaskRow,
     attempt: u32,
     offset: u64,
 ) -> Result<Option<LogPieceRow>, RowsError> {
-    let key = |offset| keys::log_piece(task_sequence, attempt, offset);
+    let key = |offset| keys::log_piece(task, attempt, offset);
     let mut found = None;
     rows.scan_back(Table::LogPiece, &key(0), &key(offset), &mut |_, value| {
         found = Some(decode(Table::LogPiece, value));

@@ -113,7 +113,7 @@ pub enum Table {
     ArchivedRound = 48,
     /// By the id of a task or a gang: `CheckpointsRow`.
     Checkpoints = 49,
-    /// (task sequence, attempt, offset): `LogPieceRow`.
+    /// (`keys::log_sequence`, attempt, offset): `LogPieceRow`.
     LogPiece = 50,
 }
 

@@ -247,12 +247,11 @@ impl ControlPlane for GrpcControlPlane {
         self.own_calls().call(&FIND_OWNERS, request, ATTEMPT_EXTRA).map_err(control_plane_error)
     }
 
-    fn put_log(&self, bytes: Vec<u8>) -> Result<u64, ControlPlaneError> {
+    fn put_log(&self, body: &mut dyn ReadSeek) -> Result<u64, ControlPlaneError> {
         let upload = Upload { name: String::new(), kind: "log".to_owned(), ..Upload::default() };
-        let mut source = std::io::Cursor::new(bytes);
         let stored = self
             .transfers
-            .put_artifact(&upload, &mut source, &mut |_, _| {})
+            .put_artifact(&upload, &mut &mut *body, &mut |_, _| {})
             .map_err(control_plane_error)?;
         let invalid = |error| ControlPlaneError::Internal(format!("the id of a log: {error}"));
         stored.artifact_id.parse().map_err(invalid)

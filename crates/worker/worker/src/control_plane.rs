@@ -146,7 +146,7 @@ pub trait ControlPlane: Send + Sync {
         Err(ControlPlaneError::Unimplemented("this control plane has no secrets".to_owned()))
     }
     /// Stores a piece of a log, and returns its artifact id.
-    fn put_log(&self, _bytes: Vec<u8>) -> Result<u64, ControlPlaneError> {
+    fn put_log(&self, _body: &mut dyn ReadSeek) -> Result<u64, ControlPlaneError> {
         Err(ControlPlaneError::Unimplemented("this control plane does not store logs".to_owned()))
     }
     /// Says which of the jobs and tasks that have left files on this node still exist.

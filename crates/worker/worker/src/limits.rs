@@ -44,8 +44,6 @@ pub const LOG_KEPT_BYTES: u64 = 1024 * 1024;
 pub const LOG_INTERVAL: Duration = Duration::from_millis(500);
 /// The end of a log stays inline up to this size. A short log then needs no file on the replicas.
 pub const LOG_INLINE_END_BYTES: u64 = 4 * 1024;
-/// How long an attempt that was stopped still sends its whole log.
-pub const LOG_STOP_PATIENCE: Duration = Duration::from_secs(5);
 /// How long to wait for the output of a process group that has ended, in milliseconds.
 pub const OUTPUT_LINGER_MS: u64 = 1_000;
 /// Folders of finished attempts that are kept.

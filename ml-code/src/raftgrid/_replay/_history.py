@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import json
-import struct
 import shutil
+import struct
 import tarfile
 import tempfile
 from pathlib import Path

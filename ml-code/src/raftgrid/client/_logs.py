@@ -114,7 +114,7 @@ class JobLog:
 
 
 class _TaskLog:
-    """The logs of all attempts of one task. After a broken connection, it continues at the same byte."""
+    """The logs of one task. After a broken connection, it continues at the same byte."""
 
     def __init__(
         self, task: str, follow: bool, streams: Set[Any], put: Callable[[LogLine], None]

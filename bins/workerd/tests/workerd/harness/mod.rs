@@ -37,6 +37,7 @@ pub(crate) struct Script {
     /// Uploaded pieces that no log has yet, by artifact id.
     pub(crate) log_pieces: BTreeMap<u64, Vec<u8>>,
     pub(crate) is_before_whole_logs: bool,
+    pub(crate) refuses_log_pieces: bool,
     /// Stored outputs by name.
     pub(crate) stored: BTreeMap<String, Vec<u8>>,
     /// While this is set, uploads of outputs fail, and it counts them.
@@ -141,8 +142,7 @@ impl ControlPlane for FakeControlPlane {
             }
             let piece = script.log_pieces.remove(&write.artifact_id);
             let (log, extent) = script.logs.entry(lease.epoch).or_default();
-            assert!(write.offset <= log.len() as u64, "the log has no gap");
-            log.truncate(write.offset as usize);
+            log.resize(write.offset as usize, b'?');
             log.extend_from_slice(piece.as_ref().unwrap_or(&write.data));
             extent.end = log.len() as u64;
             if piece.is_some() {
@@ -155,7 +155,12 @@ impl ControlPlane for FakeControlPlane {
         self.change(|script| script.deregistered = true);
         Ok(())
     }
-    fn put_log(&self, bytes: Vec<u8>) -> Result<u64, ControlPlaneError> {
+    fn put_log(&self, body: &mut dyn ReadSeek) -> Result<u64, ControlPlaneError> {
+        let mut bytes = Vec::new();
+        let read = body.read_to_end(&mut bytes);
+        if read.is_err() || self.change(|script| script.refuses_log_pieces) {
+            return Err(ControlPlaneError::Precondition("no piece is stored".to_owned()));
+        }
         assert!(
             !bytes.starts_with(b"panic now"),
             "the test asks for a panic in the thread of the attempt"

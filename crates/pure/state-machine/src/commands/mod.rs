@@ -131,6 +131,8 @@ pub(crate) fn dispatch(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
     access::owners::check(machine, kind)?;
     if let Kind::begin_artifact(upload) = kind
         && upload.job_id.is_empty()
+        // A log is worth less than the rounds that would make room for it.
+        && !(upload.kind == LOG_KIND && machine.has_version(WHOLE_LOGS))
     {
         training::history::make_room_for_upload(machine, upload.total_bytes)?;
     }

@@ -49,6 +49,11 @@ pub(super) fn check(
             violations.push(format!("21: {table:?} has rows of job {job}, which doesn't exist"));
         }
     }
+    let logs: BTreeSet<u64> = tasks.iter().map(keys::log_sequence).collect();
+    let pieces = keys_of(rows, Table::LogPiece)?;
+    if !pieces.iter().filter_map(|key| keys::first_number(key)).all(|task| logs.contains(&task)) {
+        violations.push("21: LogPiece has rows of a task that doesn't exist".to_owned());
+    }
     let mut by_job = BTreeSet::new();
     read::each(rows, Table::Artifact, &[], &[], |row: ArtifactRow| {
         if row.job_sequence != 0 && row.state != ArtifactState::ARTIFACT_DELETING {

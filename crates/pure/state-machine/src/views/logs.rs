@@ -16,7 +16,7 @@ pub fn log_piece_from(
     let before = log_piece_before(rows, task, attempt, offset.saturating_add(1))?;
     let mut found = before.filter(|piece| offset < piece.offset + piece.bytes);
     if found.is_none() {
-        let key = |offset| keys::log_piece(task.sequence, attempt, offset);
+        let key = |offset| keys::log_piece(task, attempt, offset);
         read::each(rows, Table::LogPiece, &key(offset), &key(u64::MAX), |piece| {
             found = Some(piece);
             false
@@ -35,7 +35,7 @@ pub fn log_piece_before(
     if offset == 0 {
         return Ok(None);
     }
-    match read::log_piece_before(rows, task.sequence, attempt, offset)? {
+    match read::log_piece_before(rows, task, attempt, offset)? {
         None => reported_log(rows, task, attempt),
         found => Ok(found),
     }

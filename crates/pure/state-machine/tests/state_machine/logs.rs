@@ -128,7 +128,10 @@ fn of_a_log_beyond_the_limit_the_start_and_the_end_stay() {
 #[test]
 fn the_logs_of_all_attempts_stay_until_the_task_is_deleted() {
     let mut world = World::with_nodes();
-    world.ok(submit("t", |_| ()));
+    world.ok(submit("t", |spec| {
+        spec.max_retries = 20;
+        spec.retries_given = true;
+    }));
     let mut artifacts = Vec::new();
     for _ in 0..12 {
         let epoch = world.assign("t", "node-a");
@@ -143,6 +146,26 @@ fn the_logs_of_all_attempts_stay_until_the_task_is_deleted() {
     delete(&mut world, "t");
     assert!(artifacts.iter().all(|id| state(&world, id) == ArtifactState::ARTIFACT_DELETING));
     assert!(world.rows.iter().all(|(table, ..)| table != raftgrid_state_machine::Table::LogPiece));
+}
+
+#[test]
+fn a_resumed_job_keeps_the_logs_of_its_earlier_attempts() {
+    let mut world = World::with_nodes();
+    world.raise_version();
+    let mut spec = gang_spec("j", 1, 1);
+    spec.mut_task().mut_checkpoints().path = "out".into();
+    world.ok(submit_job(spec));
+    let task_id = member("j", 0);
+    let epoch = world.assign(&task_id, "node-a");
+    let write = Some(inline(0, "Traceback")).into();
+    let write = WriteLog { task_id: task_id.clone(), epoch, write, ..WriteLog::default() };
+    world.ok(Kind::write_log(write));
+    world.ok(report(&task_id, epoch, TaskStatus::FAILED, |report| report.exit_code = 65));
+    let before = world.row(&task_id).sequence;
+    world.ok(Kind::resume_job(ResumeJob { job_id: "j".into(), ..ResumeJob::default() }));
+    let row = world.row(&task_id);
+    let piece = views::log_piece_from(&world.rows, &row, 1, 0).expect("memory").expect("a log");
+    assert_eq!((row.sequence > before, piece.data), (true, b"Traceback".to_vec()));
 }
 
 fn delete(world: &mut World, task_id: &str) {

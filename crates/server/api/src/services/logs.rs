@@ -12,6 +12,7 @@ use raftgrid_proto::v1::{
 };
 use raftgrid_replica::ports::{CallError, ReadView};
 use raftgrid_rpc::status::status;
+use raftgrid_state_machine::keys::log_sequence;
 use raftgrid_state_machine::views::{log_piece_before, log_piece_from};
 
 use crate::calls::{propose, read, sleep};
@@ -165,7 +166,7 @@ impl<'a> Reader<'a> {
         self.view = read(self.core, consistency).await?;
         let row = views::task_row(&*self.view.rows, &self.task.get_task().task_id)?;
         // A task of another group may have taken the id.
-        let Some(row) = row.filter(|row| row.sequence == self.task.sequence) else {
+        let Some(row) = row.filter(|row| log_sequence(row) == log_sequence(&self.task)) else {
             return Ok(false);
         };
         self.task = row;

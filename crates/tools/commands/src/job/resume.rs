@@ -37,7 +37,7 @@ pub struct Resume {
     #[structopt(long, parse(from_os_str), value_name = "DIR")]
     pub folder: Option<PathBuf>,
     /// Give the trainers another artifact, such as `tokens@2`; repeatable
-    #[structopt(long = "input", value_name = "FILE=ARTIFACT", number_of_values = 1)]
+    #[structopt(long = "input", value_name = "PATH=SOURCE", number_of_values = 1)]
     pub inputs: Vec<String>,
     /// Which machines train from now on
     #[structopt(

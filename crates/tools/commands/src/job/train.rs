@@ -215,7 +215,8 @@ pub(crate) fn inputs(flags: &[String]) -> Result<BTreeMap<&str, &str>> {
     for text in flags {
         pairs.push(text.split_once('=').ok_or_else(|| invalid(format!("\"{text}\" has no `=`")))?);
     }
-    raftgrid_proto::inputs::check_paths(pairs.iter().map(|(path, _)| *path)).map_err(invalid)?;
+    let paths = pairs.iter().map(|(path, _)| *path);
+    raftgrid_proto::inputs::check_paths(paths).map_err(|why| invalid(why.to_string()))?;
     Ok(pairs.into_iter().collect())
 }
 

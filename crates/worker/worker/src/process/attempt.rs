@@ -25,11 +25,12 @@ use super::orphans::{self, Note, Tag};
 use super::output::{command_result, failure_reason, one_line};
 use super::program;
 use super::redaction::Redaction;
-use super::stage::{CODE_FOLDER, INPUTS_FOLDER, Program, Stage, Staged};
+use super::stage::{CODE_FOLDER, Program, Stage, Staged};
 use super::supervisor::{Ended, Supervisor};
 use super::task_data::{SetupError, os_error};
+use super::task_inputs::INPUTS_FOLDER;
 use crate::checkpoints::member::Member;
-use crate::control_plane::{ControlPlaneError, control_plane_of};
+use crate::control_plane::{ControlPlaneError, ReadSeek, control_plane_of};
 use crate::executor::{Exit, LeaseId};
 use crate::files::home::Home;
 use crate::files::leftovers::Leftovers;
@@ -63,7 +64,7 @@ pub(crate) fn run(shared: &Shared, lease: &LeaseId, task: &Task, control: &Contr
         attempt.log.append(line.as_bytes());
     }
     let log = attempt.log.clone();
-    let mut writer = LogWriter::new(&log, ClusterLog { shared, lease });
+    let mut writer = LogWriter::new(&log, control, ClusterLog { shared, lease });
     let mut exit = std::thread::scope(|scope| {
         let (_runs, ended) = bounded(0);
         let writer = &mut writer;
@@ -81,7 +82,7 @@ pub(crate) fn run(shared: &Shared, lease: &LeaseId, task: &Task, control: &Contr
             );
         }
     }
-    exit.log_artifact = writer.finish(control).map(|id| id.to_string()).unwrap_or_default();
+    exit.log_artifact = writer.finish().map(|id| id.to_string()).unwrap_or_default();
     exit
 }
 
@@ -93,8 +94,8 @@ struct ClusterLog<'a> {
 
 impl LogTarget for ClusterLog<'_> {
     /// The attempt's own token makes the artifact belong to its group.
-    fn put_artifact(&self, bytes: Vec<u8>) -> Result<u64, ControlPlaneError> {
-        control_plane_of(&self.shared.control_plane, self.lease).put_log(bytes)
+    fn put_artifact(&self, body: &mut dyn ReadSeek) -> Result<u64, ControlPlaneError> {
+        control_plane_of(&self.shared.control_plane, self.lease).put_log(body)
     }
 
     fn write(&self, write: &LogWrite) -> Result<LogExtent, ControlPlaneError> {
@@ -209,7 +210,7 @@ impl<'a> Attempt<'a> {
             gpus.keep();
         }
         let mut exit = exit?;
-        staged.remove_input_links(user.as_ref());
+        staged.input_links.remove(user.as_ref());
         let ending = Ending {
             shared,
             lease,

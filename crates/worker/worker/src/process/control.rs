@@ -79,6 +79,11 @@ impl Control {
         self.state.lock().stop.is_some()
     }
 
+    /// Whether the time to stop is over. The lease then ends in a moment.
+    pub(crate) fn is_killed(&self) -> bool {
+        self.state.lock().stop == Some(StopSignal::Kill)
+    }
+
     /// Waits while the attempt is frozen. Returns whether it has its lease.
     pub(crate) fn has_lease(&self) -> bool {
         let mut state = self.state.lock();

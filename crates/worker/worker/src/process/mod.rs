@@ -20,7 +20,7 @@ mod redaction;
 pub mod shim;
 pub(crate) mod spawner;
 pub(crate) mod stage;
-mod stage_inputs;
 mod supervisor;
 pub mod task_data;
+mod task_inputs;
 mod termination;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use raftgrid_proto::aggregators;
 use raftgrid_proto::exit_code;
 use raftgrid_proto::groups::{group_of, key_prefix};
+use raftgrid_proto::inputs::PLACEHOLDER;
 use raftgrid_proto::v1::{GangPlace, Job, Task};
 
 use super::container::{self, Container, Mount};
@@ -21,8 +22,8 @@ use super::environment::{
 use super::gang::{self, Place};
 use super::helper::{Pin, Run};
 use super::island;
-use super::stage_inputs::ResolvedInput;
 use super::task_data::{PythonWorkload, SetupError, Workload, os_error, plan, script_path};
+use super::task_inputs::{self, INPUTS_FOLDER, ResolvedInput, WorkingLinks};
 use crate::checkpoints::attempt::CheckpointAttempt;
 use crate::checkpoints::folder::CheckpointFolder;
 use crate::checkpoints::member::Member;
@@ -45,9 +46,6 @@ use crate::table::{TaskContext, TaskFacts};
 /// Folder in the attempt's folder with its copy of the bundle.
 pub(crate) const CODE_FOLDER: &str = "code";
 
-/// Folder in the attempt's folder with links to its inputs.
-pub(crate) const INPUTS_FOLDER: &str = "inputs";
-
 /// What the shim runs.
 pub(crate) enum Program {
     Exec(Vec<String>),
@@ -68,8 +66,7 @@ pub(crate) struct Staged {
     pub(crate) is_private: bool,
     /// The cache keeps them while this exists.
     pub(crate) inputs: Vec<Arc<Input>>,
-    /// The links to them in `folder`, each with its target.
-    pub(crate) input_links: Vec<(PathBuf, PathBuf)>,
+    pub(crate) input_links: WorkingLinks,
     pub(crate) container: Option<Container>,
     /// What the task sees. An engine of containers doesn't enter it, and hides more by itself.
     pub(crate) sandbox: Option<Sandbox>,
@@ -119,13 +116,13 @@ impl<'a> Stage<'a> {
             .transpose()?;
         let code = folder.join(CODE_FOLDER);
         let digest = self.fetch_bundle(control_plane.as_ref(), &code)?;
-        let resolved = self.resolve_inputs(&plan, control_plane.as_ref())?;
+        let resolved = task_inputs::resolve(task, &plan, self.user, &*control_plane, control)?;
         self.check_policy(&plan, job.as_ref(), &digest, &resolved)?;
         let bundle = (!digest.is_empty()).then_some(code.as_path());
         let pin =
             |key: &str, value: &str| control.retry(|| shared.control_plane.pin(lease, key, value));
         let venv = self.venv(bundle, &digest, &pin, run)?;
-        let inputs = self.fetch_inputs(&resolved)?;
+        let inputs = task_inputs::fetch(shared, lease, &resolved, &folder.join(INPUTS_FOLDER))?;
         let mut container = self.container(&plan, &inputs, &pin, run)?;
         let member = self.join_checkpoints(&plan, control_plane.as_ref())?;
         let workspace = member.as_ref().map(|member| member.folder.working_folder());
@@ -147,9 +144,7 @@ impl<'a> Stage<'a> {
         add_raftgrid_variables(&mut variables, shared, &context, &token, digest.clone(), folder);
         member.iter().for_each(|member| self.add_resume(member, &mut program, &mut variables));
         let folder = workspace.as_deref().or(bundle).unwrap_or(folder).to_owned();
-        // A workspace belongs to the task's user already.
-        let owner = self.user.filter(|_| workspace.is_some());
-        let input_links = self.link_inputs(&resolved, &inputs, &folder, owner)?;
+        let input_links = WorkingLinks::create(task, &resolved, &inputs, &folder)?;
         self.name_inputs_folder(&plan, &mut program);
         if let (Some(container), Program::Exec(argv)) = (&container, &mut program) {
             self.enter_container(container, &folder, argv, &mut variables)?;
@@ -171,6 +166,15 @@ impl<'a> Stage<'a> {
             _venv: venv,
         };
         Ok((staged, member))
+    }
+
+    /// Replaces `{inputs}` in the arguments of a task that has inputs.
+    fn name_inputs_folder(&self, plan: &Workload, program: &mut Program) {
+        let Program::Exec(argv) = program else { return };
+        if plan.inputs().next().is_some() {
+            let folder = self.folder.join(INPUTS_FOLDER).display().to_string();
+            argv.iter_mut().for_each(|word| *word = word.replace(PLACEHOLDER, &folder));
+        }
     }
 
     /// Tells the program of the checkpoint from which it resumes.

@@ -22,17 +22,20 @@ use crate::commands::artifacts::{artifact_use, pinned_inputs};
 use crate::commands::lookup;
 use crate::commands::tasks::dependents;
 use crate::commands::tasks::launch::{NewTask, Predecessor, create_member};
+use crate::commands::tasks::logs;
 use crate::commands::tasks::stand_ins;
 use crate::commands::training::origins::{self, Origin};
 use crate::commands::training::{
     deadlines, program_changes, quarantine, round_settings, rounds, sites,
 };
 use crate::error::{Fault, Handled};
+use crate::keys;
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{in_use, invalid, precondition};
 use crate::tables::{self, ArtifactReferences, JobTable, Reference, TaskTable};
 use crate::text_limits::{check_bytes, check_spec};
+use crate::versions::WHOLE_LOGS;
 use crate::versions::WHOLE_RESULTS;
 
 pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled {
@@ -349,6 +352,7 @@ fn rewind(machine: &mut Machine<'_>, old: &JobRow, changes: &JobChanges) -> Hand
         TaskTable::delete(machine, &task)?;
         if is_retired(new.get_job(), &task) {
             removal::remove_all_outputs(machine, &task)?;
+            logs::remove(machine, &task, &mut { usize::MAX })?;
         } else {
             restart(machine, &spec, &[], TaskRow { job_sequence: new.sequence, ..task })?;
         }
@@ -457,6 +461,11 @@ fn restart(
         job: (task.job_id, old.job_sequence),
         element: None,
         predecessor: Some(Predecessor {
+            log_sequence: if machine.has_version(WHOLE_LOGS) {
+                keys::log_sequence(&old)
+            } else {
+                0
+            },
             attempt: task.attempt,
             attempts: old.attempts.into_vec(),
             dependents: old.dependents,

@@ -52,6 +52,7 @@ pub(crate) struct NewTask {
 /// What a new task takes over from the ended one that had its id.
 #[derive(Default)]
 pub(crate) struct Predecessor {
+    pub(crate) log_sequence: u64,
     pub(crate) attempt: u32,
     pub(crate) attempts: Vec<AttemptRecord>,
     pub(crate) dependents: u32,
@@ -78,7 +79,8 @@ pub(crate) fn create_member(
         }
         None => String::new(),
     };
-    let Predecessor { attempt, attempts, dependents } = new.predecessor.unwrap_or_default();
+    let Predecessor { log_sequence, attempt, attempts, dependents } =
+        new.predecessor.unwrap_or_default();
     let mut task = Task {
         attempt,
         task_id: new.task_id,
@@ -106,6 +108,7 @@ pub(crate) fn create_member(
         spec_digest,
         gang: gang.into(),
         attempts: attempts.into(),
+        log_sequence,
         dependents,
         task: SingularPtrField::some(task),
         ..TaskRow::default()

@@ -85,14 +85,13 @@ struct OpenLog<'a> {
 
 impl OpenLog<'_> {
     fn key(&self, offset: u64) -> Vec<u8> {
-        keys::log_piece(self.task.sequence, self.task.get_task().attempt, offset)
+        keys::log_piece(self.task, self.task.get_task().attempt, offset)
     }
 
     /// Returns an empty piece for an empty log.
     fn last_piece(&self, machine: &Machine<'_>) -> Result<LogPieceRow, Fault> {
         let attempt = self.task.get_task().attempt;
-        Ok(read::log_piece_before(&machine.rows, self.task.sequence, attempt, u64::MAX)?
-            .unwrap_or_default())
+        Ok(read::log_piece_before(&machine.rows, self.task, attempt, u64::MAX)?.unwrap_or_default())
     }
 
     /// Keeps the artifact of `write` from expiring, deletes the inline pieces that it replaces, and
@@ -147,7 +146,7 @@ pub(crate) fn remove(
     task: &TaskRow,
     left: &mut usize,
 ) -> Result<bool, Fault> {
-    let from = keys::number(task.sequence);
+    let from = keys::number(keys::log_sequence(task));
     let most = (*left).max(1);
     let mut seen = 0;
     delete_pieces(machine, &from, &keys::after_prefix(&from), |_| {
