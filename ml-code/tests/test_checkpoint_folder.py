@@ -133,6 +133,36 @@ def test_all_files_return_to_the_same_path_after_the_loss_of_all_machines(machin
     wait_until(lambda: not list(machines.folder.glob("[ab]/raftgrid-job-*")))
 
 
+def test_users_list_and_choose_files_and_fetch_only_what_they_lack(job):
+    job.start(*SOON_QUIET)
+    job.run(0, "write('out/step-1/weights', 'w' * 5000); write('out/model', 'final')")
+    job.run(0, "write('out/config', 'abc'); os.symlink('step-1', 'out/last')")
+    job.finish()
+    name = f"{job.name}/checkpoints"
+    listed = job.grid.json("artifact", "ls", name, "--files")
+    sizes = {"config": 3, "last": 0, "model": 5, "step-1/weights": 5000}
+    assert {it["path"]: it["bytes"] for it in listed} == sizes
+    assert "5,008" in job.grid.run("artifact", "ls", name).stdout
+
+    target = job.folder / "mine"
+
+    def fetched_bytes(*flags):
+        return job.grid.json("artifact", "get", name, target, *flags)["fetched_bytes"]
+
+    assert fetched_bytes("--exclude", "step-*", "--exclude", "last") == 8
+    assert sorted(os.listdir(target)) == ["config", "model"]
+    (target / "notes").write_text("stays")
+    (target / "config").write_text("xyz")
+    (target / "step-1").symlink_to(job.folder / "code")
+    refused = job.grid.run("artifact", "get", name, target, check=False)
+    assert "step-1 exists" in refused.stderr and (target / "config").read_text() == "xyz"
+    (target / "step-1").unlink()
+    assert [fetched_bytes("--include", "last"), fetched_bytes(), fetched_bytes()] == [5000, 3, 0]
+    assert sorted(os.listdir(target)) == ["config", "last", "model", "notes", "step-1"]
+    assert [len((target / it).read_text()) for it in ("last/weights", "notes")] == [5000, 5]
+    assert (target / "config").read_text() == "abc"
+
+
 def test_a_trainer_that_will_load_another_machine_s_checkpoint_stops_at_its_first_save(job):
     job.start(*SOON_QUIET)
     settings = "pickle.dumps({'load_best_model_at_end': True}, 2)"

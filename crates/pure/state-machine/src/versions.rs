@@ -10,6 +10,9 @@ pub const WHOLE_RESULTS: u64 = 3;
 /// From this version on, the log of an attempt is stored in pieces while it grows.
 pub const WHOLE_LOGS: u64 = 4;
 
+/// From this version on, the row of a snapshot has the size of its files.
+pub const TREE_SIZES: u64 = 4;
+
 /// The newest cluster version that this binary knows.
 ///
 /// The feature `next-version` adds an artificial one, so that tests can upgrade a cluster.

@@ -171,6 +171,7 @@ pub fn artifact_info(row: &ArtifactRow) -> ArtifactInfo {
         name: row.name.clone(),
         kind: row.kind.clone(),
         total_bytes: row.total_bytes,
+        tree_bytes: row.tree_bytes,
         digest: row.digest.clone(),
         blake3: row.blake3.clone(),
         holders: row.placement.clone(),

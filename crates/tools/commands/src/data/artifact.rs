@@ -17,6 +17,7 @@ use raftgrid_terminal::output::{Progress, thousands};
 use serde_json::{Value, json};
 use structopt::StructOpt;
 
+use super::selection::Selection;
 use super::{local_file, snapshot};
 use crate::context::Context;
 
@@ -53,9 +54,11 @@ pub enum Artifact {
     Get {
         #[structopt(flatten)]
         artifact: Reference,
-        /// File to write; for checkpoints, a new folder
+        /// File to write; for checkpoints, a folder, which gets what it lacks
         #[structopt(parse(from_os_str), value_name = "FILE")]
         file: PathBuf,
+        #[structopt(flatten)]
+        selection: Selection,
     },
     /// List models, outputs and named artifacts, or the versions of a name
     Ls {
@@ -68,6 +71,9 @@ pub enum Artifact {
         /// List how many bytes each user and each replica stores
         #[structopt(long, conflicts_with_all = &["name", "all"])]
         usage: bool,
+        /// List the files in the checkpoints NAME or NAME@7
+        #[structopt(long, requires = "name")]
+        files: bool,
     },
     /// Show an artifact with all its names and the replicas that store it
     Describe(Reference),
@@ -124,12 +130,19 @@ pub fn run(context: &Context, command: Artifact) -> Result<()> {
         Artifact::Tag { artifact, name, keep } => {
             tag(context, &client, &artifact.artifact, &name, keep.keep)
         }
-        Artifact::Get { artifact, file } => match snapshot::find(&client, &artifact.artifact)? {
-            Some(id) => snapshot::get(context, &client, &id, &file),
-            None => get(context, &client, &artifact.artifact, &file),
-        },
+        Artifact::Get { artifact: Reference { artifact }, file, selection } => {
+            match snapshot::find(&client, &artifact)? {
+                Some(id) => snapshot::get(context, &client, &id, &selection, &file),
+                None if selection.is_all() => get(context, &client, &artifact, &file),
+                None => Err(no_snapshot(&artifact)),
+            }
+        }
+        Artifact::Ls { files: true, name: Some(name), .. } => {
+            let id = snapshot::find(&client, &name)?.ok_or_else(|| no_snapshot(&name))?;
+            snapshot::list_files(context, &client, &id)
+        }
         Artifact::Ls { usage: true, .. } => usage(context, &client),
-        Artifact::Ls { name, all, usage: false } => ls(context, &client, name.as_deref(), all),
+        Artifact::Ls { name, all, .. } => ls(context, &client, name.as_deref(), all),
         Artifact::Describe(reference) => describe(context, &client, &reference.artifact),
         Artifact::Rm { artifacts, all } => {
             artifacts.iter().try_for_each(|artifact| delete(context, &client, artifact, all))
@@ -138,6 +151,11 @@ pub fn run(context: &Context, command: Artifact) -> Result<()> {
             artifacts.iter().try_for_each(|artifact| verify(context, artifact))
         }
     }
+}
+
+fn no_snapshot(artifact: &str) -> Failure {
+    let cause = format!("{artifact} names no checkpoints, so it has no files to choose from");
+    Failure::new(cause, "gridctl artifact ls")
 }
 
 fn ls(context: &Context, client: &Client, name: Option<&str>, all: bool) -> Result<()> {
@@ -149,6 +167,10 @@ fn ls(context: &Context, client: &Client, name: Option<&str>, all: bool) -> Resu
             format!("no artifact has the name {name}"),
             "gridctl artifact ls",
         ));
+    }
+    for info in artifacts.iter_mut().filter(|info| info.kind == SNAPSHOT_KIND) {
+        // One damaged snapshot must not hide the list.
+        info.tree_bytes = snapshot::folder_bytes(client, info).unwrap_or_default();
     }
     let json = Value::Array(artifacts.iter().map(info_json).collect());
     let mut hidden = 0;
@@ -444,11 +466,15 @@ fn row(info: &ArtifactInfo) -> Vec<String> {
     vec![
         info.get_artifact_id().to_owned(),
         info.get_kind().to_owned(),
-        thousands(u128::from(info.get_total_bytes())),
+        thousands(u128::from(folder_bytes(info).unwrap_or(info.total_bytes))),
         info.get_state().to_owned(),
         names(info).join(" "),
         hex::encode(info.get_digest()).chars().take(16).collect(),
     ]
+}
+
+fn folder_bytes(info: &ArtifactInfo) -> Option<u64> {
+    (info.kind == SNAPSHOT_KIND).then_some(info.tree_bytes)
 }
 
 /// Each name with its version, such as NAME@7. While the upload runs, the name without a version.
@@ -465,7 +491,7 @@ fn names(info: &ArtifactInfo) -> Vec<String> {
 }
 
 fn info_json(info: &ArtifactInfo) -> Value {
-    json!({
+    let mut json = json!({
         "artifact": info.get_artifact_id(), "name": info.get_name(), "kind": info.get_kind(),
         "bytes": info.get_total_bytes(),
         "sha256": hex::encode(info.get_digest()),
@@ -475,7 +501,11 @@ fn info_json(info: &ArtifactInfo) -> Value {
         "state": info.get_state(),
         "names": names(info),
         "principal": info.get_principal(),
-    })
+    });
+    if let Some(bytes) = folder_bytes(info) {
+        json["folder_bytes"] = bytes.into();
+    }
+    json
 }
 
 /// Names the replicas that store the artifact. A derived one has no holders.

@@ -1,23 +1,24 @@
 //! Describes and downloads a snapshot of a checkpoint folder. Its artifact has only the manifest.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::path::Path;
 
 use raftgrid_base::hex;
+use raftgrid_checkpoints::core::listing::Kind;
 use raftgrid_checkpoints::core::manifest::{Chunk, Manifest, Stored};
 use raftgrid_checkpoints::core::paths;
-use raftgrid_checkpoints::core::restore::Storage;
-use raftgrid_checkpoints::files::restore::Restore;
 use raftgrid_client::{Client, ClientError};
 use raftgrid_proto::checkpoints::SNAPSHOT_KIND;
 use raftgrid_proto::outputs::variant_name;
-use raftgrid_proto::v1::StatArtifactRequest;
+use raftgrid_proto::v1::{ArtifactInfo, StatArtifactRequest};
 use raftgrid_rpc::methods::STAT_ARTIFACT;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::{Progress, thousands};
 use serde_json::{Value, json};
 
+use super::download::Download;
+use super::selection::Selection;
 use crate::context::Context;
 
 /// Returns the id of the artifact if it is a snapshot.
@@ -48,38 +49,76 @@ pub(super) fn describe(
     Ok(())
 }
 
-/// Writes TARGET.part, and renames it when it is complete. Another call goes on with its files.
-pub(super) fn get(context: &Context, client: &Client, id: &str, target: &Path) -> Result<()> {
-    let is_empty_folder = fs::read_dir(target).is_ok_and(|mut entries| entries.next().is_none());
-    if target.file_name().is_none() || (target.symlink_metadata().is_ok() && !is_empty_folder) {
-        let cause = format!("{} exists, and checkpoints need a new folder", target.display());
-        return Err(Failure::new(cause, "another path"));
+/// Returns the size of all files. Snapshots from before format 4 have it only in their manifest.
+pub(super) fn folder_bytes(client: &Client, info: &ArtifactInfo) -> Result<u64> {
+    match info.tree_bytes {
+        0 => Ok(manifest(client, &info.artifact_id)?.total_bytes()),
+        bytes => Ok(bytes),
     }
+}
+
+pub(super) fn list_files(context: &Context, client: &Client, id: &str) -> Result<()> {
+    let manifest = manifest(client, id)?.with_all_variants();
+    let mut rows = Vec::new();
+    let mut items = Vec::new();
+    for (path, stored) in &manifest.entries {
+        let path = paths::shown(path);
+        let (bytes, link) = match &stored.entry.kind {
+            Kind::File { bytes } => (*bytes, None),
+            Kind::Link { target } => (0, Some(target.as_str())),
+            Kind::Folder => continue,
+        };
+        let shown = link.map_or_else(|| path.to_owned(), |target| format!("{path} -> {target}"));
+        rows.push(vec![thousands(u128::from(bytes)), shown]);
+        items.push(json!({"path": path, "bytes": bytes, "link": link}));
+    }
+    context.output.show(&["bytes", "path"], rows, &Value::Array(items));
+    Ok(())
+}
+
+pub(super) fn get(
+    context: &Context,
+    client: &Client,
+    id: &str,
+    selection: &Selection,
+    target: &Path,
+) -> Result<()> {
     let stored = manifest(client, id)?;
-    let mut targets = vec![(target.to_owned(), stored.with_all_variants())];
+    let mut targets = vec![(target.to_owned(), selection.apply(&stored.with_all_variants())?)];
     // A checkpoint folder that is one file gets the versions of other members beside it.
     for variant in stored.entries.get("").into_iter().flat_map(Stored::conflicts) {
         let beside = variant_name(&target.display().to_string(), variant.writer);
         targets.push((beside.into(), stored.of_member(variant.writer)));
     }
+    let plans = targets.iter().map(|(target, wanted)| Download::plan(wanted, target));
+    let downloads = plans.collect::<Result<Vec<_>>>()?;
+    let fetched = fetch(context, client, &downloads).map_err(|it| it.about(target.display()))?;
+
+    let bytes: u64 = targets.iter().map(|(_, wanted)| wanted.total_bytes()).sum();
+    let mut text = format!("{}: {} bytes", target.display(), thousands(u128::from(bytes)));
+    if fetched < bytes {
+        text = format!("{text}, of which {} were missing", thousands(u128::from(fetched)));
+    }
+    let json = json!({"artifact": id, "bytes": bytes, "fetched_bytes": fetched, "file": target});
+    context.output.done(text, &json);
+    Ok(())
+}
+
+/// Returns how many bytes it has fetched.
+fn fetch(context: &Context, client: &Client, downloads: &[Download]) -> Result<u64> {
     let progress = Progress::bytes("downloading", context.output);
-    let total_bytes = targets.iter().map(|(_, manifest)| manifest.total_bytes()).sum();
+    let total_bytes = downloads.iter().map(Download::missing_bytes).sum();
     let mut done_bytes = 0;
-    let written = targets.iter().try_for_each(|(target, manifest)| -> Result<()> {
-        let part = target.with_added_extension("raftgrid-part");
-        Restore { root: &part, manifest, storage: Storage::Private }.run(|chunk, file| {
+    let fetched = downloads.iter().try_for_each(|download| {
+        download.run(|chunk, file| {
             done_bytes += append(client, chunk, file)?;
             progress.set(done_bytes, total_bytes);
             Ok::<(), ClientError>(())
-        })?;
-        let cause = |error| format!("failed to write {}: {error}", target.display());
-        fs::rename(&part, target).map_err(|error| Failure::new(cause(error), ""))
+        })
     });
     progress.finish();
-    written?;
-    let text = format!("{}: {} bytes", target.display(), thousands(u128::from(total_bytes)));
-    context.output.done(text, &json!({"artifact": id, "bytes": total_bytes, "file": target}));
-    Ok(())
+    fetched?;
+    Ok(done_bytes)
 }
 
 /// Returns the size of the chunk.

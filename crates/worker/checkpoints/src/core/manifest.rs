@@ -139,6 +139,15 @@ impl Manifest {
         all
     }
 
+    /// Returns the part with these paths, and with the folders above them.
+    pub fn with_only<'a>(&self, chosen: impl IntoIterator<Item = &'a str>) -> Self {
+        let kept = BTreeSet::from_iter(chosen.into_iter().flat_map(paths::upwards));
+        let mut part = self.clone();
+        part.entries.retain(|path, _| kept.contains(path.as_str()));
+        part.newest.take_if(|newest| !kept.contains(newest.as_str()));
+        part
+    }
+
     pub(super) fn newest_stamp(&self) -> Stamp {
         self.all_versions().map(|stored| stored.born).max().unwrap_or_default()
     }

@@ -41,10 +41,8 @@ impl Restore<'_> {
 
     /// Removes what is in the way, and creates folders and links.
     pub fn prepare(&self) -> io::Result<Steps> {
-        let has_content = |path: &str, stored: &Stored| {
-            has_chunks(&locate(self.root, path), &stored.chunks).unwrap_or(false)
-        };
-        let steps = plan(&scan(self.root)?, self.manifest, self.storage, &has_content);
+        let is_right = |path: &str, stored: &Stored| has_content(&locate(self.root, path), stored);
+        let steps = plan(&scan(self.root)?, self.manifest, self.storage, &is_right);
         steps.set_aside.iter().try_for_each(|path| self.set_aside(path))?;
         for (path, entry) in &steps.delete {
             remove(&locate(self.root, path), entry)?;
@@ -124,15 +122,23 @@ pub fn missing(steps: &Steps) -> impl Iterator<Item = &(String, Stored)> {
     steps.create.iter().filter(|(_, stored)| stored.entry.file_bytes().is_some())
 }
 
-fn has_chunks(location: &Path, chunks: &[Chunk]) -> io::Result<bool> {
+/// Whether there is a file with the bytes of a stored one.
+pub fn has_content(location: &Path, stored: &Stored) -> bool {
+    has_chunks(location, stored).unwrap_or(false)
+}
+
+fn has_chunks(location: &Path, stored: &Stored) -> io::Result<bool> {
     let file = open_regular(location)?;
     let bytes = file.metadata()?.len();
-    for (index, chunk) in (0..).zip(chunks) {
+    if stored.entry.file_bytes() != Some(bytes) {
+        return Ok(false);
+    }
+    for (index, chunk) in (0..).zip(&stored.chunks) {
         if sha256(&read_chunk(&file, index, bytes)?) != chunk.sha256 {
             return Ok(false);
         }
     }
-    Ok(!chunks.is_empty() || bytes == 0)
+    Ok(!stored.chunks.is_empty() || bytes == 0)
 }
 
 /// A folder may still have sockets and pipes, which a scan doesn't list.

@@ -103,6 +103,7 @@ impl<'a> Coordination<'a> {
             newest: manifest.newest.as_deref().map(paths::shown).unwrap_or_default().to_owned(),
             has_new_checkpoint,
             is_final,
+            tree_bytes: manifest.total_bytes(),
             ..SnapshotCommit::default()
         };
         let status = self.attempt.update(Update::commit(commit))?.take_status();

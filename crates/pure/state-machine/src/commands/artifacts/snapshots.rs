@@ -19,6 +19,7 @@ use crate::read;
 use crate::reply::invalid;
 use crate::rows::{Rows as _, Table};
 use crate::tables::{ArtifactReferences, Reference};
+use crate::versions::TREE_SIZES;
 
 /// Returns the snapshots that exist, the newest first. A user may have deleted some, or added one
 /// of another job.
@@ -61,6 +62,9 @@ pub(crate) fn add(
     manifest.name.clone_from(&name);
     SNAPSHOT_KIND.clone_into(&mut manifest.kind);
     manifest.chunks.clone_from(&commit.chunk_artifacts);
+    if machine.has_version(TREE_SIZES) {
+        manifest.tree_bytes = commit.tree_bytes;
+    }
     let version = name_versions::add_version(machine, &name, manifest, true, SNAPSHOTS_KEPT)?;
     delete_unused_chunks(machine, owner)?;
     Ok(version)

@@ -1,0 +1,99 @@
+//! Brings the files of a snapshot into a folder of the user. Other files there stay.
+//!
+//! The missing files go into a staging folder first, and move when all are complete. So a broken
+//! download changes nothing, and the next one goes on with its files.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use raftgrid_checkpoints::core::listing::Kind;
+use raftgrid_checkpoints::core::manifest::{Chunk, Manifest};
+use raftgrid_checkpoints::core::restore::Storage;
+use raftgrid_checkpoints::files::restore::{Restore, has_content};
+use raftgrid_checkpoints::files::scan::locate;
+use raftgrid_terminal::failure::{Failure, Result};
+
+const STAGING: &str = "raftgrid-part";
+
+pub(super) struct Download {
+    target: PathBuf,
+    staging: PathBuf,
+    /// What the target lacks.
+    missing: Manifest,
+}
+
+impl Download {
+    /// Compares the content of the files that `target` has already.
+    pub(super) fn plan(wanted: &Manifest, target: &Path) -> Result<Self> {
+        // The user has named the target, so it may be a link.
+        let target = target.canonicalize().unwrap_or_else(|_| target.components().collect());
+        let mut missing = Vec::new();
+        for (path, stored) in &wanted.entries {
+            let location = locate(&target, path);
+            let is_folder = stored.entry.kind == Kind::Folder;
+            match location.symlink_metadata() {
+                // A link in the place of a folder would lead files out of the target.
+                Ok(found) if is_folder && !found.is_dir() => {
+                    return Err(in_the_way(&location, "a folder"));
+                }
+                Ok(found) if !is_folder && !found.is_file() && !found.is_symlink() => {
+                    return Err(in_the_way(&location, "a file"));
+                }
+                Ok(_) if is_folder || has_content(&location, stored) => {}
+                Ok(_) | Err(_) => missing.push(path.as_str()),
+            }
+        }
+        let staging = staging_folder(wanted, &target);
+        Ok(Self { target, staging, missing: wanted.with_only(missing) })
+    }
+
+    pub(super) fn missing_bytes(&self) -> u64 {
+        self.missing.total_bytes()
+    }
+
+    /// `append` adds a chunk to a file.
+    pub(super) fn run<E: From<io::Error>>(
+        &self,
+        append: impl FnMut(&Chunk, &mut File) -> std::result::Result<(), E>,
+    ) -> std::result::Result<(), E> {
+        if self.missing.entries.is_empty() {
+            return Ok(());
+        }
+        Restore { root: &self.staging, manifest: &self.missing, storage: Storage::Private }
+            .run(append)?;
+        // After a power cut, a replaced file must be the old one or the new one.
+        rustix::fs::syncfs(File::open(&self.staging)?).map_err(io::Error::from)?;
+        Ok(self.move_in()?)
+    }
+
+    fn move_in(&self) -> io::Result<()> {
+        for (path, stored) in &self.missing.entries {
+            let from = locate(&self.staging, path);
+            let to = locate(&self.target, path);
+            let has_moved_with_its_folder = from.symlink_metadata().is_err();
+            let is_present = stored.entry.kind == Kind::Folder && to.is_dir();
+            if !has_moved_with_its_folder && !is_present {
+                fs::rename(from, to)?;
+            }
+        }
+        if self.staging.is_dir() { fs::remove_dir_all(&self.staging) } else { Ok(()) }
+    }
+}
+
+/// It is inside a target that exists, which may be another disk than the folder above.
+fn staging_folder(wanted: &Manifest, target: &Path) -> PathBuf {
+    if !target.is_dir() {
+        return target.with_added_extension(STAGING);
+    }
+    let mut name = format!(".{STAGING}");
+    while wanted.entries.contains_key(&name) {
+        name.push('_');
+    }
+    target.join(name)
+}
+
+fn in_the_way(location: &Path, needed: &str) -> Failure {
+    let cause = format!("{} exists, and the checkpoints have {needed} there", location.display());
+    Failure::new(cause, "another path")
+}
