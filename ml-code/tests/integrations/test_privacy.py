@@ -1,9 +1,10 @@
 """Attacks on the privacy of sites. Each one also runs without privacy, and must then succeed."""
 
 import base64
+import importlib.util
 import json
+import multiprocessing
 import shutil
-import sys
 from pathlib import Path
 
 import pytest
@@ -106,24 +107,26 @@ def test_a_private_supernode_keeps_its_state_or_says_that_it_is_lost(marks, clus
     assert "run/" not in grid.run("kv", "ls").stdout
 
 
-@pytest.fixture
-def opacus_job():
-    """Unloads Opacus afterwards, because other tests have jobs that aren't private."""
-    pytest.importorskip("opacus")
+def train_with_opacus():
     import opacus_job
 
-    yield opacus_job
-    del sys.modules["opacus"]
+    return opacus_job.train(raftgrid.init(rounds=3, num_shards=2, seed=5))
+
+
+def predict_opacus():
+    """Trains in a fork. Later tests have jobs that aren't private, and a simulated device, which
+    must exist before the first backward pass."""
+    with multiprocessing.get_context("fork").Pool(1) as pool:
+        return pool.apply(train_with_opacus)
 
 
 @pytest.mark.campaign
 @pytest.mark.filterwarnings("ignore")
-def test_the_seed_of_a_private_job_predicts_nothing_of_opacus(cluster, opacus_job, tmp_path):
-    def predict():
-        return opacus_job.train(raftgrid.init(rounds=3, num_shards=2, seed=5))
-
-    predicted = predict()
-    assert predicted == predict()
+def test_the_seed_of_a_private_job_predicts_nothing_of_opacus(cluster, tmp_path):
+    if not importlib.util.find_spec("opacus"):
+        pytest.skip("needs Opacus")
+    predicted = predict_opacus()
+    assert predicted == predict_opacus()
 
     grid = cluster(workers=2)
     folder = tmp_path / "code"
