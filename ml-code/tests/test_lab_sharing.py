@@ -21,7 +21,7 @@ SYSTEMS = {
     "without root and namespaces": [*AS_ORDINARY_USER, *WITHOUT, "unshare"],
 }
 CREDENTIALS = [".ssh/id_ed25519", ".netrc", ".cache/huggingface/token", ".aws/credentials"]
-CREDENTIALS.append("private/notes.txt")
+CREDENTIALS += ["private/notes.txt", ".local/state/history"]
 SHARED = ["data/train.txt", ".cache/huggingface/hub/model"]
 LANDLOCK_CREATE_RULESET = 444
 
@@ -48,6 +48,7 @@ def test_a_task_reads_data_and_caches_but_no_keys_or_tokens(lab, system):
     first = lab.machine("first")
     first.prefix = SYSTEMS[system]
     first.environ.update(HF_TOKEN="hf_private", LAB_DATABASE="private", NCCL_DEBUG="INFO")
+    first.environ["XDG_STATE_HOME"] = str(first.home / ".local/state")
     for name in CREDENTIALS + SHARED:
         (first.home / name).parent.mkdir(parents=True, exist_ok=True)
         (first.home / name).write_text(name)
@@ -64,6 +65,8 @@ def test_a_task_reads_data_and_caches_but_no_keys_or_tokens(lab, system):
 
     variables = anna.shell(f"env; cat {environs(first)} 2> /dev/null; true").stdout
     assert "NCCL_DEBUG=INFO" in variables
+    states = [user.shell('echo "$XDG_STATE_HOME"').stdout.strip() for user in (first, anna)]
+    assert states == [first.environ["XDG_STATE_HOME"], ""]
     assert "hf_private" not in variables and "LAB_DATABASE" not in variables
     anna.shell(f"echo x > {first.home}/.bashrc; echo x > {first.home}/data/train.txt", check=False)
     assert not (first.home / ".bashrc").exists()

@@ -256,10 +256,15 @@ def test_a_cancelled_run_leaves_no_keys_when_its_job_is_deleted(marks, cluster):
     ]
 
 
+def add_site(worker, grid, name):
+    flags = ["--label", f"site={name}", "--slots", "1", "--pass-env", "FLOWER_MARKS"]
+    return worker(grid, name, *flags)
+
+
 @pytest.mark.campaign
 def test_a_run_goes_on_without_sites_that_are_away(marks, cluster, worker):
     grid = cluster(workers=1)
-    worker(grid, "north", "--label", "site=north", "--slots", "1")
+    add_site(worker, grid, "north")
     flags = [
         "--name",
         "a",
@@ -273,17 +278,18 @@ def test_a_run_goes_on_without_sites_that_are_away(marks, cluster, worker):
     ]
     grid.run("flower", "run", make_app(marks, "without_a_site"), *flags)
     until((marks / "asked").exists)
-    worker(grid, "south", "--label", "site=south", "--slots", "1")
+    add_site(worker, grid, "south")
     grid.run("job", "wait", "a")
     away = ErrorCode.NODE_UNAVAILABLE
     assert json.loads((marks / "seen").read_text()) == [{"count": 1}, away, away, {"count": 1}]
+    assert list((marks / "site").glob("*.log")), "the sites follow XDG_STATE_HOME of their workers"
 
 
 @pytest.mark.campaign
 def test_by_default_a_site_that_leaves_is_not_in_the_grid(marks, cluster, worker):
     grid = cluster(workers=1)
-    worker(grid, "north", "--label", "site=north", "--slots", "1")
-    south = worker(grid, "south", "--label", "site=south", "--slots", "1")
+    add_site(worker, grid, "north")
+    south = add_site(worker, grid, "south")
     flags = ["--name", "a", "--sites", "north,south", "--detach"]
     grid.run("flower", "run", make_app(marks, "until_a_site_leaves"), *flags)
     until((marks / "asked").exists)

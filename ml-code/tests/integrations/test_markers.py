@@ -154,7 +154,8 @@ def test_no_secret_and_no_data_of_a_site_leave_their_worker(
     cluster, worker, programs, tmp_path, capfd
 ):
     grid = cluster(workers=0)
-    worker(grid, "north", "--label", "site=north", "--slots", "3", RECORD=SITE_DATA, PUBLIC=PUBLIC)
+    flags = ["--label", "site=north", "--slots", "3", "--pass-env", "RECORD,PUBLIC"]
+    worker(grid, "north", *flags, RECORD=SITE_DATA, PUBLIC=PUBLIC)
     subprocess.run(grid.command("secret", "put", "TOKEN"), input=SECRET.encode(), check=True)
     (tmp_path / "code").mkdir()
     run_jobs(grid, tmp_path / "code")

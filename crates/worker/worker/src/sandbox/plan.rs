@@ -80,6 +80,12 @@ impl Plan {
 
     pub(crate) fn add_variables(&self, variables: &mut Variables) {
         let Some(home) = &self.own_home else { return };
+        // Without the variable, programs keep their state in the task's own home folder.
+        let state = variables.get("XDG_STATE_HOME").map(PathBuf::from);
+        let state = state.map(|folder| folder.canonicalize().unwrap_or(folder));
+        if state.is_some_and(|folder| self.view().access(&folder) != Access::Write) {
+            variables.remove("XDG_STATE_HOME");
+        }
         variables.insert("HOME".to_owned(), home.display().to_string());
         if self.sandbox.is_guest {
             // Its library fails if it finds a token that it can't read.
@@ -164,7 +170,10 @@ fn hide_target(view: &mut View, home: &Path, link: &Path) {
 /// Lets a guest write the caches that a variable names, and read the folders of a search path.
 fn show_named_folders(view: &mut View, name: &str, value: &str) {
     let is_cache = name.contains("CACHE") || ["HF_HOME", "TORCH_HOME"].contains(&name);
-    if !is_cache && !name.ends_with("PATH") && !name.ends_with("_HOME") {
+    // The folders of XDG have the owner's settings and histories.
+    let has_programs =
+        name.ends_with("PATH") || (name.ends_with("_HOME") && !name.starts_with("XDG_"));
+    if !is_cache && !has_programs {
         return;
     }
     let folders = std::env::split_paths(value).filter(|path| path.is_absolute() && path.is_dir());
