@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"raftgrid/_generated/artifact.proto\x12\x0braftgrid.v1\"\xd6\x01\n\x10PutArtifactChunk\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0btotal_bytes\x18\x02 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x03 \x01(\x0c\x12\x0c\n\x04\x64\x61ta\x18\x04 \x01(\x0c\x12\x0e\n\x06offset\x18\x05 \x01(\x04\x12\x0e\n\x06\x63rc32c\x18\x06 \x01(\x07\x12\x12\n\nrequest_id\x18\x07 \x01(\t\x12\x0c\n\x04kind\x18\x08 \x01(\t\x12\x11\n\tversioned\x18\x17 \x01(\x08\x12\x0c\n\x04keep\x18\x18 \x01(\r\x12\x0e\n\x06job_id\x18\x19 \x01(\t\x12\x0e\n\x06\x62lake3\x18\x1a \x01(\x0c\"]\n\x13PutArtifactResponse\x12\x13\n\x0b\x61rtifact_id\x18\x01 \x01(\t\x12\x0e\n\x06\x64igest\x18\x02 \x01(\x0c\x12\x10\n\x08\x65xisting\x18\x03 \x01(\x08\x12\x0f\n\x07version\x18\n \x01(\x04\"6\n\x12GetArtifactRequest\x12\x10\n\x08\x61rtifact\x18\x01 \x01(\t\x12\x0e\n\x06offset\x18\x02 \x01(\x04\"\x87\x01\n\rArtifactChunk\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x0e\n\x06offset\x18\x02 \x01(\x04\x12\x0e\n\x06\x63rc32c\x18\x03 \x01(\x07\x12\x13\n\x0btotal_bytes\x18\x04 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x05 \x01(\x0c\x12\x0e\n\x06\x62lake3\x18\x07 \x01(\x0c\x12\x13\n\x0b\x61rtifact_id\x18\x06 \x01(\t\"\'\n\x13StatArtifactRequest\x12\x10\n\x08\x61rtifact\x18\x01 \x01(\t\"\xf5\x01\n\x0c\x41rtifactInfo\x12\x13\n\x0b\x61rtifact_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04kind\x18\x03 \x01(\t\x12\x13\n\x0btotal_bytes\x18\x04 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x05 \x01(\x0c\x12\x0e\n\x06\x62lake3\x18\x0e \x01(\x0c\x12\x0f\n\x07holders\x18\x06 \x03(\x04\x12\r\n\x05state\x18\x07 \x01(\t\x12.\n\x08versions\x18\n \x03(\x0b\x32\x1c.raftgrid.v1.ArtifactVersion\x12\x11\n\tprincipal\x18\x0b \x01(\t\x12\x0b\n\x03key\x18\x0c \x01(\t\x12\x0f\n\x07\x64\x65rived\x18\r \x01(\x08\"D\n\x0f\x41rtifactVersion\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12\x12\n\ncreated_ms\x18\x03 \x01(\x04\"R\n\x14StatArtifactResponse\x12+\n\x08\x61rtifact\x18\x01 \x01(\x0b\x32\x19.raftgrid.v1.ArtifactInfo\x12\r\n\x05\x66ound\x18\x02 \x01(\x08\"J\n\x15\x44\x65leteArtifactRequest\x12\x10\n\x08\x61rtifact\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t\x12\x0b\n\x03\x61ll\x18\x03 \x01(\x08\"?\n\x16\x44\x65leteArtifactResponse\x12\x13\n\x0b\x61rtifact_id\x18\x01 \x01(\t\x12\x10\n\x08versions\x18\n \x01(\x04\"W\n\x13NameArtifactRequest\x12\x10\n\x08\x61rtifact\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04keep\x18\x03 \x01(\r\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"N\n\x14NameArtifactResponse\x12\x13\n\x0b\x61rtifact_id\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12\x10\n\x08\x65xisting\x18\x03 \x01(\x08\"l\n\x14ListArtifactsRequest\x12\x12\n\npage_token\x18\x01 \x01(\x0c\x12\r\n\x05limit\x18\x02 \x01(\x05\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\r\n\x05usage\x18\x04 \x01(\x08\x12\x14\n\x0cnewest_first\x18\x05 \x01(\x08\"\x89\x01\n\x15ListArtifactsResponse\x12,\n\tartifacts\x18\x01 \x03(\x0b\x32\x19.raftgrid.v1.ArtifactInfo\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\x0c\x12)\n\x05usage\x18\n \x03(\x0b\x32\x1a.raftgrid.v1.ArtifactUsage\"h\n\rArtifactUsage\x12\x11\n\tprincipal\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\x04\x12\r\n\x05\x62ytes\x18\x03 \x01(\x04\x12\x11\n\tartifacts\x18\x04 \x01(\x04\x12\x11\n\tbytes_max\x18\x05 \x01(\x04\x32\xdd\x03\n\x0f\x41rtifactService\x12H\n\x03Put\x12\x1d.raftgrid.v1.PutArtifactChunk\x1a .raftgrid.v1.PutArtifactResponse(\x01\x12\x44\n\x03Get\x12\x1f.raftgrid.v1.GetArtifactRequest\x1a\x1a.raftgrid.v1.ArtifactChunk0\x01\x12K\n\x04Stat\x12 .raftgrid.v1.StatArtifactRequest\x1a!.raftgrid.v1.StatArtifactResponse\x12M\n\x04List\x12!.raftgrid.v1.ListArtifactsRequest\x1a\".raftgrid.v1.ListArtifactsResponse\x12Q\n\x06\x44\x65lete\x12\".raftgrid.v1.DeleteArtifactRequest\x1a#.raftgrid.v1.DeleteArtifactResponse\x12K\n\x04Name\x12 .raftgrid.v1.NameArtifactRequest\x1a!.raftgrid.v1.NameArtifactResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"raftgrid/_generated/artifact.proto\x12\x0braftgrid.v1\"\xd6\x01\n\x10PutArtifactChunk\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0btotal_bytes\x18\x02 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x03 \x01(\x0c\x12\x0c\n\x04\x64\x61ta\x18\x04 \x01(\x0c\x12\x0e\n\x06offset\x18\x05 \x01(\x04\x12\x0e\n\x06\x63rc32c\x18\x06 \x01(\x07\x12\x12\n\nrequest_id\x18\x07 \x01(\t\x12\x0c\n\x04kind\x18\x08 \x01(\t\x12\x11\n\tversioned\x18\x17 \x01(\x08\x12\x0c\n\x04keep\x18\x18 \x01(\r\x12\x0e\n\x06job_id\x18\x19 \x01(\t\x12\x0e\n\x06\x62lake3\x18\x1a \x01(\x0c\"]\n\x13PutArtifactResponse\x12\x13\n\x0b\x61rtifact_id\x18\x01 \x01(\t\x12\x0e\n\x06\x64igest\x18\x02 \x01(\x0c\x12\x10\n\x08\x65xisting\x18\x03 \x01(\x08\x12\x0f\n\x07version\x18\n \x01(\x04\"6\n\x12GetArtifactRequest\x12\x10\n\x08\x61rtifact\x18\x01 \x01(\t\x12\x0e\n\x06offset\x18\x02 \x01(\x04\"\x87\x01\n\rArtifactChunk\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x0e\n\x06offset\x18\x02 \x01(\x04\x12\x0e\n\x06\x63rc32c\x18\x03 \x01(\x07\x12\x13\n\x0btotal_bytes\x18\x04 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x05 \x01(\x0c\x12\x0e\n\x06\x62lake3\x18\x07 \x01(\x0c\x12\x13\n\x0b\x61rtifact_id\x18\x06 \x01(\t\"\'\n\x13StatArtifactRequest\x12\x10\n\x08\x61rtifact\x18\x01 \x01(\t\"\x89\x02\n\x0c\x41rtifactInfo\x12\x13\n\x0b\x61rtifact_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04kind\x18\x03 \x01(\t\x12\x13\n\x0btotal_bytes\x18\x04 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x05 \x01(\x0c\x12\x0e\n\x06\x62lake3\x18\x0e \x01(\x0c\x12\x0f\n\x07holders\x18\x06 \x03(\x04\x12\r\n\x05state\x18\x07 \x01(\t\x12.\n\x08versions\x18\n \x03(\x0b\x32\x1c.raftgrid.v1.ArtifactVersion\x12\x11\n\tprincipal\x18\x0b \x01(\t\x12\x0b\n\x03key\x18\x0c \x01(\t\x12\x0f\n\x07\x64\x65rived\x18\r \x01(\x08\x12\x12\n\ntree_bytes\x18\x0f \x01(\x04\"D\n\x0f\x41rtifactVersion\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12\x12\n\ncreated_ms\x18\x03 \x01(\x04\"R\n\x14StatArtifactResponse\x12+\n\x08\x61rtifact\x18\x01 \x01(\x0b\x32\x19.raftgrid.v1.ArtifactInfo\x12\r\n\x05\x66ound\x18\x02 \x01(\x08\"J\n\x15\x44\x65leteArtifactRequest\x12\x10\n\x08\x61rtifact\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t\x12\x0b\n\x03\x61ll\x18\x03 \x01(\x08\"?\n\x16\x44\x65leteArtifactResponse\x12\x13\n\x0b\x61rtifact_id\x18\x01 \x01(\t\x12\x10\n\x08versions\x18\n \x01(\x04\"W\n\x13NameArtifactRequest\x12\x10\n\x08\x61rtifact\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04keep\x18\x03 \x01(\r\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"N\n\x14NameArtifactResponse\x12\x13\n\x0b\x61rtifact_id\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12\x10\n\x08\x65xisting\x18\x03 \x01(\x08\"l\n\x14ListArtifactsRequest\x12\x12\n\npage_token\x18\x01 \x01(\x0c\x12\r\n\x05limit\x18\x02 \x01(\x05\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\r\n\x05usage\x18\x04 \x01(\x08\x12\x14\n\x0cnewest_first\x18\x05 \x01(\x08\"\x89\x01\n\x15ListArtifactsResponse\x12,\n\tartifacts\x18\x01 \x03(\x0b\x32\x19.raftgrid.v1.ArtifactInfo\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\x0c\x12)\n\x05usage\x18\n \x03(\x0b\x32\x1a.raftgrid.v1.ArtifactUsage\"h\n\rArtifactUsage\x12\x11\n\tprincipal\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\x04\x12\r\n\x05\x62ytes\x18\x03 \x01(\x04\x12\x11\n\tartifacts\x18\x04 \x01(\x04\x12\x11\n\tbytes_max\x18\x05 \x01(\x04\x32\xdd\x03\n\x0f\x41rtifactService\x12H\n\x03Put\x12\x1d.raftgrid.v1.PutArtifactChunk\x1a .raftgrid.v1.PutArtifactResponse(\x01\x12\x44\n\x03Get\x12\x1f.raftgrid.v1.GetArtifactRequest\x1a\x1a.raftgrid.v1.ArtifactChunk0\x01\x12K\n\x04Stat\x12 .raftgrid.v1.StatArtifactRequest\x1a!.raftgrid.v1.StatArtifactResponse\x12M\n\x04List\x12!.raftgrid.v1.ListArtifactsRequest\x1a\".raftgrid.v1.ListArtifactsResponse\x12Q\n\x06\x44\x65lete\x12\".raftgrid.v1.DeleteArtifactRequest\x1a#.raftgrid.v1.DeleteArtifactResponse\x12K\n\x04Name\x12 .raftgrid.v1.NameArtifactRequest\x1a!.raftgrid.v1.NameArtifactResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -42,25 +42,25 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_STATARTIFACTREQUEST']._serialized_start=557
   _globals['_STATARTIFACTREQUEST']._serialized_end=596
   _globals['_ARTIFACTINFO']._serialized_start=599
-  _globals['_ARTIFACTINFO']._serialized_end=844
-  _globals['_ARTIFACTVERSION']._serialized_start=846
-  _globals['_ARTIFACTVERSION']._serialized_end=914
-  _globals['_STATARTIFACTRESPONSE']._serialized_start=916
-  _globals['_STATARTIFACTRESPONSE']._serialized_end=998
-  _globals['_DELETEARTIFACTREQUEST']._serialized_start=1000
-  _globals['_DELETEARTIFACTREQUEST']._serialized_end=1074
-  _globals['_DELETEARTIFACTRESPONSE']._serialized_start=1076
-  _globals['_DELETEARTIFACTRESPONSE']._serialized_end=1139
-  _globals['_NAMEARTIFACTREQUEST']._serialized_start=1141
-  _globals['_NAMEARTIFACTREQUEST']._serialized_end=1228
-  _globals['_NAMEARTIFACTRESPONSE']._serialized_start=1230
-  _globals['_NAMEARTIFACTRESPONSE']._serialized_end=1308
-  _globals['_LISTARTIFACTSREQUEST']._serialized_start=1310
-  _globals['_LISTARTIFACTSREQUEST']._serialized_end=1418
-  _globals['_LISTARTIFACTSRESPONSE']._serialized_start=1421
-  _globals['_LISTARTIFACTSRESPONSE']._serialized_end=1558
-  _globals['_ARTIFACTUSAGE']._serialized_start=1560
-  _globals['_ARTIFACTUSAGE']._serialized_end=1664
-  _globals['_ARTIFACTSERVICE']._serialized_start=1667
-  _globals['_ARTIFACTSERVICE']._serialized_end=2144
+  _globals['_ARTIFACTINFO']._serialized_end=864
+  _globals['_ARTIFACTVERSION']._serialized_start=866
+  _globals['_ARTIFACTVERSION']._serialized_end=934
+  _globals['_STATARTIFACTRESPONSE']._serialized_start=936
+  _globals['_STATARTIFACTRESPONSE']._serialized_end=1018
+  _globals['_DELETEARTIFACTREQUEST']._serialized_start=1020
+  _globals['_DELETEARTIFACTREQUEST']._serialized_end=1094
+  _globals['_DELETEARTIFACTRESPONSE']._serialized_start=1096
+  _globals['_DELETEARTIFACTRESPONSE']._serialized_end=1159
+  _globals['_NAMEARTIFACTREQUEST']._serialized_start=1161
+  _globals['_NAMEARTIFACTREQUEST']._serialized_end=1248
+  _globals['_NAMEARTIFACTRESPONSE']._serialized_start=1250
+  _globals['_NAMEARTIFACTRESPONSE']._serialized_end=1328
+  _globals['_LISTARTIFACTSREQUEST']._serialized_start=1330
+  _globals['_LISTARTIFACTSREQUEST']._serialized_end=1438
+  _globals['_LISTARTIFACTSRESPONSE']._serialized_start=1441
+  _globals['_LISTARTIFACTSRESPONSE']._serialized_end=1578
+  _globals['_ARTIFACTUSAGE']._serialized_start=1580
+  _globals['_ARTIFACTUSAGE']._serialized_end=1684
+  _globals['_ARTIFACTSERVICE']._serialized_start=1687
+  _globals['_ARTIFACTSERVICE']._serialized_end=2164
 # @@protoc_insertion_point(module_scope)

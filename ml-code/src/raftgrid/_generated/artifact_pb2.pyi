@@ -79,7 +79,7 @@ class StatArtifactRequest(_message.Message):
     def __init__(self, artifact: _Optional[str] = ...) -> None: ...
 
 class ArtifactInfo(_message.Message):
-    __slots__ = ("artifact_id", "name", "kind", "total_bytes", "digest", "blake3", "holders", "state", "versions", "principal", "key", "derived")
+    __slots__ = ("artifact_id", "name", "kind", "total_bytes", "digest", "blake3", "holders", "state", "versions", "principal", "key", "derived", "tree_bytes")
     ARTIFACT_ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
@@ -92,6 +92,7 @@ class ArtifactInfo(_message.Message):
     PRINCIPAL_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     DERIVED_FIELD_NUMBER: _ClassVar[int]
+    TREE_BYTES_FIELD_NUMBER: _ClassVar[int]
     artifact_id: str
     name: str
     kind: str
@@ -104,7 +105,8 @@ class ArtifactInfo(_message.Message):
     principal: str
     key: str
     derived: bool
-    def __init__(self, artifact_id: _Optional[str] = ..., name: _Optional[str] = ..., kind: _Optional[str] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., blake3: _Optional[bytes] = ..., holders: _Optional[_Iterable[int]] = ..., state: _Optional[str] = ..., versions: _Optional[_Iterable[_Union[ArtifactVersion, _Mapping]]] = ..., principal: _Optional[str] = ..., key: _Optional[str] = ..., derived: bool = ...) -> None: ...
+    tree_bytes: int
+    def __init__(self, artifact_id: _Optional[str] = ..., name: _Optional[str] = ..., kind: _Optional[str] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., blake3: _Optional[bytes] = ..., holders: _Optional[_Iterable[int]] = ..., state: _Optional[str] = ..., versions: _Optional[_Iterable[_Union[ArtifactVersion, _Mapping]]] = ..., principal: _Optional[str] = ..., key: _Optional[str] = ..., derived: bool = ..., tree_bytes: _Optional[int] = ...) -> None: ...
 
 class ArtifactVersion(_message.Message):
     __slots__ = ("name", "version", "created_ms")

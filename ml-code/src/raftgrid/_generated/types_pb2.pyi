@@ -344,18 +344,20 @@ class CheckpointUpdate(_message.Message):
     def __init__(self, begin: bool = ..., commit: _Optional[_Union[SnapshotCommit, _Mapping]] = ..., warning: _Optional[str] = ..., note: _Optional[str] = ..., refusal: _Optional[str] = ..., discard: bool = ..., damaged_version: _Optional[int] = ...) -> None: ...
 
 class SnapshotCommit(_message.Message):
-    __slots__ = ("manifest_artifact", "chunk_artifacts", "newest", "has_new_checkpoint", "is_final")
+    __slots__ = ("manifest_artifact", "chunk_artifacts", "newest", "has_new_checkpoint", "is_final", "tree_bytes")
     MANIFEST_ARTIFACT_FIELD_NUMBER: _ClassVar[int]
     CHUNK_ARTIFACTS_FIELD_NUMBER: _ClassVar[int]
     NEWEST_FIELD_NUMBER: _ClassVar[int]
     HAS_NEW_CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
     IS_FINAL_FIELD_NUMBER: _ClassVar[int]
+    TREE_BYTES_FIELD_NUMBER: _ClassVar[int]
     manifest_artifact: int
     chunk_artifacts: _containers.RepeatedScalarFieldContainer[int]
     newest: str
     has_new_checkpoint: bool
     is_final: bool
-    def __init__(self, manifest_artifact: _Optional[int] = ..., chunk_artifacts: _Optional[_Iterable[int]] = ..., newest: _Optional[str] = ..., has_new_checkpoint: bool = ..., is_final: bool = ...) -> None: ...
+    tree_bytes: int
+    def __init__(self, manifest_artifact: _Optional[int] = ..., chunk_artifacts: _Optional[_Iterable[int]] = ..., newest: _Optional[str] = ..., has_new_checkpoint: bool = ..., is_final: bool = ..., tree_bytes: _Optional[int] = ...) -> None: ...
 
 class Limits(_message.Message):
     __slots__ = ("memory_bytes", "processes", "cpu_milli")
