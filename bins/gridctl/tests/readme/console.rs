@@ -302,14 +302,20 @@ fn goodput(session: &mut Session) {
 /// A plain script takes the place of the training. ml-code/tests/integrations has real ones.
 fn torchrun(session: &mut Session) {
     session.start_cluster(1, 1);
-    let script = "import os\nif not os.path.exists('out'):\n    os.mkdir('out')\n\
-                  open('out/model.pt', 'a+').read()\n";
+    let script = "import os, sys\nos.makedirs('out', exist_ok=True)\n\
+                  open('out/model.pt', 'a+').read()\n\
+                  if '--train_file' in sys.argv:\n    print(open(sys.argv[2]).read())\n";
     session.sandbox.write("train.py", script);
-    session.succeed("gridctl task run --id train --gang 1 --checkpoints out python train.py");
+    session.sandbox.write("text/train.txt", "a first sentence");
+    session.run("gridctl artifact push");
+    session.replace("gridctl torchrun", "gridctl task run --id train --gang 1");
+    session.replace(" train.py ", " -- python train.py ");
+    assert!(session.run("gridctl task run").contains("a first sentence"));
     assert!(session.run("gridctl job describe").contains("model.pt in train/checkpoints@1"));
     session.run("gridctl artifact ls");
     session.run("gridctl artifact get");
     assert!(session.sandbox.path("out/model.pt").is_file());
+    assert!(session.run("gridctl artifact ls").contains("model.pt"));
     for _ in 0..2 {
         session.run("gridctl job resume");
         session.succeed("gridctl job wait train");

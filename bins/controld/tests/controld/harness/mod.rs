@@ -336,9 +336,12 @@ impl Cluster {
 
     /// Runs gridctl against the cluster. Returns (exit status, stdout, stderr).
     pub fn gridctl(&self, args: &[&str]) -> (i32, String, String) {
+        let dashes = args.iter().position(|word| *word == "--");
+        let (own, of_task) = args.split_at(dashes.unwrap_or(args.len()));
         let output = Command::new(program("gridctl"))
-            .args(args)
+            .args(own)
             .args(["--endpoints", &self.endpoints().join(",")])
+            .args(of_task)
             .env_remove("RAFTGRID_ACCESS")
             .stdin(Stdio::null())
             .output()
