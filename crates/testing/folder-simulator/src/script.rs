@@ -9,6 +9,8 @@ pub(crate) const LOG: &str = "train.log";
 pub(crate) const BEST: &str = "best";
 pub(crate) const MARKER_BYTES: u64 = 100;
 const STAGING: &str = "tmp";
+/// Some scripts have this many more steps. Only then can leftovers outgrow their bounds.
+const LONG_STEPS: u64 = 50;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -125,7 +127,7 @@ impl Script {
         let pause_ms =
             *random.pick(&[0, 0, 300, if ending == Ending::Nothing { 600 } else { 5_000 }]);
         let has_old_times = ending == Ending::Nothing && random.one_in(3);
-        Self {
+        let mut script = Self {
             seed,
             members: *random.pick(&[1, 1, 2, 2, 2, 2, 3, 3, 4, 8]),
             ranks_per_member: if shards == Shards::OfEachRank && random.one_in(4) { 2 } else { 1 },
@@ -140,7 +142,11 @@ impl Script {
             copies_best: !is_file && shards != Shards::UnderOneName && random.one_in(4),
             has_old_times,
             log_bytes: *random.pick(&[0, 0, 1_000, 200 << 20]),
+        };
+        if script.reuses_space() && pause_ms < QUIET_MS && random.one_in(16) {
+            script.steps += LONG_STEPS;
         }
+        script
     }
 
     /// Returns the script with the operations of each step and rank.
@@ -183,6 +189,11 @@ impl Script {
 
     fn has_steps_in_names(&self) -> bool {
         self.checkpoint(1) != self.checkpoint(3)
+    }
+
+    /// Whether the folder on a shared disk stops growing.
+    fn reuses_space(&self) -> bool {
+        self.keep > 0 || !self.has_steps_in_names()
     }
 
     /// Whether each rank's files stay where they are until they are rotated.

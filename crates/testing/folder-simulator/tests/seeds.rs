@@ -37,9 +37,9 @@ fn rare_cases_keep_the_invariants() {
 fn each_planted_bug_breaks_its_invariant() {
     let bugs = [
         ("folder_teams_ignored", '1'),
-        ("folder_answer_is_not_fresh", '1'),
+        ("folder_order_not_confirmed", '1'),
         ("folder_lowest_rank_wins", '1'),
-        ("folder_deletion_takes_later_files", '4'),
+        ("folder_deletion_takes_later_files", '1'),
         ("folder_restore_deletes_all", '2'),
         ("folder_newest_by_time", '3'),
         ("folder_all_saves_wanted", '4'),

@@ -89,6 +89,9 @@ impl Basis<'_> {
     /// Drops the parts that have changed in listings from after the copy. Returns false if the
     /// snapshot needs one of them.
     pub(super) fn confirm(&self, draft: &mut Draft, listings: &Listings) -> bool {
+        if mutant::on("folder_order_not_confirmed") {
+            return true;
+        }
         let versions = self.merge(listings).versions;
         let judgement = Judgement::new(&versions, self.given, listings, self.rules, self.is_final);
         let complete = judgement.saves.iter().filter(|judged| judged.verdict.is_ok());

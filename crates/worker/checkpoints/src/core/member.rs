@@ -5,8 +5,6 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use raftgrid_base::mutant;
-
 use super::disk::Disk;
 use super::listing::{Entries, Listing, Seen};
 use super::manifest::Manifest;
@@ -117,7 +115,6 @@ impl Member {
     fn answer(&mut self, listing: &Listing) {
         let listing = match self.report.answer.take() {
             Some(answer) if Some(answer.serial) == self.serial => answer.listing,
-            _ if mutant::on("folder_answer_is_not_fresh") => self.report.listing.clone(),
             _ => listing.clone(),
         };
         let progress = self.serial.zip(self.upload.take());
