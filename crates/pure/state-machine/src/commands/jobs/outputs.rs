@@ -34,12 +34,6 @@ impl Outputs {
     pub(super) fn of_task(rows: &dyn Rows, task: &TaskRow) -> Result<Self, RowsError> {
         let mut outputs = Self::default();
         outputs.add(rows, task)?;
-        if raftgrid_base::mutant::on("output_of_any_attempt") && outputs.has_completed_task {
-            for mut other in read::tasks_of_job(rows, task.job_sequence)? {
-                other.mut_task().status = TaskStatus::COMPLETED;
-                outputs.add(rows, &other)?;
-            }
-        }
         Ok(outputs)
     }
 
@@ -47,6 +41,9 @@ impl Outputs {
     /// if no other has it. A trainer that has left before the last round doesn't count.
     pub(super) fn of_job(rows: &dyn Rows, job: &JobRow) -> Result<Self, RowsError> {
         let mut tasks = read::tasks_of_job(rows, job.sequence)?;
+        if raftgrid_base::mutant::on("output_of_any_attempt") {
+            tasks.iter_mut().for_each(|row| row.mut_task().status = TaskStatus::COMPLETED);
+        }
         if let Some(before_last) = job.get_job().rounds_committed.checked_sub(2)
             && let Some(round) = read::round(rows, job.sequence, before_last)?
         {
