@@ -59,19 +59,31 @@ impl Handlers {
 
     register!(
         /// Adds a handler for one request and one response. Only for tests: see [`crate::request`].
-        unary, add_unary_handler, Req, UnarySink
+        unary,
+        add_unary_handler,
+        Req,
+        UnarySink
     );
     register!(
         /// Adds a handler for a stream of requests and one response.
-        client_streaming, add_client_streaming_handler, RequestStream<Req>, ClientStreamingSink
+        client_streaming,
+        add_client_streaming_handler,
+        RequestStream<Req>,
+        ClientStreamingSink
     );
     register!(
         /// Adds a handler for one request and a stream of responses. Only for tests, like `unary`.
-        server_streaming, add_server_streaming_handler, Req, ServerStreamingSink
+        server_streaming,
+        add_server_streaming_handler,
+        Req,
+        ServerStreamingSink
     );
     register!(
         /// Adds a handler for streams in both directions.
-        duplex, add_duplex_streaming_handler, RequestStream<Req>, DuplexSink
+        duplex,
+        add_duplex_streaming_handler,
+        RequestStream<Req>,
+        DuplexSink
     );
 
     pub fn build(mut self) -> grpcio::Service {

@@ -100,8 +100,8 @@ impl Values<'_> {
 
 /// Converts little-endian 16-bit values.
 fn widen(bytes: &[u8], out: &mut [f32], convert: impl Fn(u16) -> f32) {
-    for (value, bytes) in out.iter_mut().zip(bytes.chunks_exact(2)) {
-        *value = convert(u16::from_le_bytes(bytes.try_into().expect("the chunks have two bytes")));
+    for (value, bytes) in out.iter_mut().zip(bytes.as_chunks().0) {
+        *value = convert(u16::from_le_bytes(*bytes));
     }
 }
 

@@ -41,8 +41,7 @@ impl TreeSum {
         first.iter().for_each(|value| self.add(square(value)));
         while !rest.is_empty() {
             let (block, later) = rest.split_at(rest.len().min(NORM_BLOCK_ELEMENTS - self.in_block));
-            let whole = block.chunks_exact(NORM_LANES);
-            let last = whole.remainder();
+            let (whole, last) = block.as_chunks::<NORM_LANES>();
             for chunk in whole {
                 for (lane, value) in self.lanes.iter_mut().zip(chunk) {
                     *lane += square(value);

@@ -122,7 +122,7 @@ pub(crate) fn quantize(bits: Bits, data: &mut [u8]) -> Option<Quantized> {
         quantized.scales.extend(scale.to_le_bytes());
         match bits {
             Bits::Four => {
-                let pairs = integers.chunks_exact(2).take(count.div_ceil(2));
+                let pairs = integers.as_chunks::<2>().0.iter().take(count.div_ceil(2));
                 quantized.integers.extend(pairs.map(|pair| (pair[0] & 0x0f) | (pair[1] << 4)));
             }
             Bits::Eight => quantized.integers.extend(&integers[..count]),

@@ -279,14 +279,12 @@ pub(crate) fn slices_of(
 
 /// Returns the elements of F32 data.
 pub fn f32s(data: &[u8]) -> impl ExactSizeIterator<Item = f32> + '_ {
-    data.chunks_exact(4)
-        .map(|bytes| f32::from_le_bytes(bytes.try_into().expect("the chunks have four bytes")))
+    data.as_chunks().0.iter().copied().map(f32::from_le_bytes)
 }
 
 /// Returns the elements of F64 data.
 pub fn f64s(data: &[u8]) -> impl ExactSizeIterator<Item = f64> + '_ {
-    data.chunks_exact(8)
-        .map(|bytes| f64::from_le_bytes(bytes.try_into().expect("the chunks have eight bytes")))
+    data.as_chunks().0.iter().copied().map(f64::from_le_bytes)
 }
 
 fn checked_bytes(spec: &TensorSpec) -> u64 {

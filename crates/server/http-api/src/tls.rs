@@ -41,6 +41,7 @@ pub(crate) fn acceptor(tls: &Tls) -> io::Result<TlsAcceptor> {
         .collect::<Result<Vec<_>, _>>()
         .map_err(io::Error::other)?;
     let key = PrivateKeyDer::from_pem_slice(&key).map_err(io::Error::other)?;
+    #[expect(deprecated, reason = "Cargo.toml says why we use ring")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let clients = match tls.client_authorities() {
         None => WebPkiClientVerifier::no_client_auth(),

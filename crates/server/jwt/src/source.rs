@@ -100,6 +100,7 @@ async fn download(url: &Url, authorities: &[Certificate]) -> reqwest::Result<Vec
 
 fn client(url: &Url, authorities: &[Certificate]) -> reqwest::Result<Client> {
     // Fails if a provider is already installed.
+    #[expect(deprecated, reason = "Cargo.toml says why we use ring")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let is_https = url.scheme() == "https";
     // Neither a redirect nor a proxy may take the request onto the network without TLS.

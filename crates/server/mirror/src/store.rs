@@ -257,6 +257,7 @@ fn bucket_builder(bucket: &str, reach: &S3Settings) -> AmazonS3Builder {
     static PROVIDER: Once = Once::new();
     PROVIDER.call_once(|| {
         // Fails if a provider is already installed.
+        #[expect(deprecated, reason = "Cargo.toml says why we use ring")]
         let _ = rustls::crypto::ring::default_provider().install_default();
     });
     let ms = |ms: u64| format!("{ms}ms");

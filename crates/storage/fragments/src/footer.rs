@@ -98,10 +98,7 @@ impl Footer {
         }
         let table = &body[..body.len() - 40];
         let digest = body[body.len() - 32..].try_into().map_err(|_| FooterError)?;
-        let blocks = table
-            .chunks_exact(4)
-            .map(|crc| u32::from_le_bytes([crc[0], crc[1], crc[2], crc[3]]))
-            .collect();
+        let blocks = table.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect();
         Ok(Self { total_bytes, digest, blocks })
     }
 }

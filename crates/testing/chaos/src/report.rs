@@ -21,7 +21,7 @@ fn shown(value: Option<u64>) -> String {
 /// Returns the table of all runs with clusters.
 pub fn clusters(outcomes: &[Outcome]) -> String {
     let mut table = Table::new();
-    table.load_preset(UTF8_HORIZONTAL_ONLY);
+    table.load_style(UTF8_HORIZONTAL_ONLY);
     table.set_header([
         "run",
         "s",
@@ -77,7 +77,7 @@ pub fn clusters(outcomes: &[Outcome]) -> String {
 /// Returns the table of all starts after power loss or damage.
 pub fn boots(all: &[BootResults]) -> String {
     let mut table = Table::new();
-    table.load_preset(UTF8_HORIZONTAL_ONLY);
+    table.load_style(UTF8_HORIZONTAL_ONLY);
     table.set_header(["what", "boots", "whole", "refused", "wrong"]);
     for boots in all {
         table.add_row([

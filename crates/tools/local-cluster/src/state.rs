@@ -134,7 +134,7 @@ impl DevState {
         let cause = format!(
             "no majority of the replicas is running ({running} of {all}), so the cluster waits"
         );
-        Some(cause).filter(|_| running * 2 <= all)
+        (running * 2 <= all).then_some(cause)
     }
 
     /// Says which nodes are down and how to start them. None if all run.

@@ -54,11 +54,11 @@ impl Rng {
 /// Returns a hash of `bytes`. It isn't cryptographic.
 pub fn hash_bytes(bytes: &[u8]) -> u64 {
     let mut hash = bytes.len() as u64;
-    let mut chunks = bytes.chunks_exact(8);
-    for chunk in &mut chunks {
-        let word = chunk.iter().fold(0_u64, |word, byte| (word << 8) | u64::from(*byte));
+    let (chunks, rest) = bytes.as_chunks();
+    for chunk in chunks {
+        let word = u64::from_be_bytes(*chunk);
         hash = mix(hash.wrapping_add(0x9E37_79B9_7F4A_7C15) ^ word);
     }
-    let rest = chunks.remainder().iter().fold(1_u64, |word, byte| (word << 8) | u64::from(*byte));
+    let rest = rest.iter().fold(1_u64, |word, byte| (word << 8) | u64::from(*byte));
     mix(hash.wrapping_add(0x9E37_79B9_7F4A_7C15) ^ rest)
 }

@@ -146,7 +146,7 @@ fn table(headers: &[&str], rows: Vec<Vec<String>>) -> Table {
     };
     let right: Vec<usize> = (0..headers.len()).filter(|column| numeric(*column)).collect();
     let mut table = Table::new();
-    table.load_preset(NOTHING).set_content_arrangement(ContentArrangement::Disabled);
+    table.load_style(NOTHING).set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(headers.iter().map(|header| header.to_uppercase()));
     table.add_rows(rows);
     for column in right {

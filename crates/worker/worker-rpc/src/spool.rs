@@ -36,7 +36,7 @@ impl Spools {
         let reserve =
             |used: usize| used.checked_add(wanted).filter(|sum| *sum <= SPOOL_MEMORY_BYTES_MAX);
         let fits = wanted > 0
-            && self.in_memory.fetch_update(Ordering::SeqCst, Ordering::SeqCst, reserve).is_ok();
+            && self.in_memory.try_update(Ordering::SeqCst, Ordering::SeqCst, reserve).is_ok();
         let reserved = if fits { wanted } else { 0 };
         Spool {
             file: tempfile::spooled_tempfile_in(reserved, &self.folder),

@@ -195,6 +195,7 @@ impl Raw {
         roots.add_parsable_certificates(
             CertificateDer::pem_slice_iter(secured.trust.authorities().as_bytes()).flatten(),
         );
+        #[expect(deprecated, reason = "ring is the only provider here")]
         let mut config =
             ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
         config.alpn_protocols = vec![b"h2".to_vec()];

@@ -75,7 +75,7 @@ impl Gate {
 
     /// Admits a caller. Fails with RESOURCE_EXHAUSTED if the limit is reached.
     pub(crate) fn admit(&self) -> Answer<Permit> {
-        let entered = self.admitted.fetch_update(Ordering::AcqRel, Ordering::Acquire, |admitted| {
+        let entered = self.admitted.try_update(Ordering::AcqRel, Ordering::Acquire, |admitted| {
             (admitted < self.max).then_some(admitted + 1)
         });
         match entered {

@@ -216,6 +216,7 @@ fn http_is_only_for_loopback_and_an_answer_is_limited() {
 fn https_needs_a_trusted_certificate_and_follows_no_redirect_to_http() {
     let made = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
     let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+    #[expect(deprecated, reason = "ring is the only provider here")]
     let tls = ServerConfig::builder()
         .with_no_client_auth()
         .with_single_cert(vec![made.cert.der().clone()], key);

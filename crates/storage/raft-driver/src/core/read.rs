@@ -67,10 +67,10 @@ impl Reads {
     }
 
     fn counter_of(&self, context: &[u8]) -> Option<u64> {
-        let mut parts = context.chunks_exact(8).map(|part| part.try_into().map(u64::from_be_bytes));
-        let node = parts.next()?.ok()?;
-        let nonce = parts.next()?.ok()?;
-        let counter = parts.next()?.ok()?;
+        let mut parts = context.as_chunks().0.iter().copied().map(u64::from_be_bytes);
+        let node = parts.next()?;
+        let nonce = parts.next()?;
+        let counter = parts.next()?;
         (node == self.node && nonce == self.boot_nonce).then_some(counter)
     }
 }

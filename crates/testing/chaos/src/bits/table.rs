@@ -39,7 +39,7 @@ pub(super) fn line(plan: &CrashSchedule, outcome: Option<&Outcome>) -> String {
 /// Returns the table of all runs.
 pub(super) fn runs(rows: &[(CrashSchedule, Option<Outcome>)]) -> String {
     let mut table = Table::new();
-    table.load_preset(UTF8_HORIZONTAL_ONLY);
+    table.load_style(UTF8_HORIZONTAL_ONLY);
     table.set_header([
         "run",
         "workers",
@@ -89,7 +89,7 @@ pub(super) fn runs(rows: &[(CrashSchedule, Option<Outcome>)]) -> String {
 pub(super) fn points(tally: &Tally) -> String {
     let hits = |point| tally.hits.get(&point).copied().unwrap_or(0);
     let mut table = Table::new();
-    table.load_preset(UTF8_HORIZONTAL_ONLY);
+    table.load_style(UTF8_HORIZONTAL_ONLY);
     table.set_header(["point", "program", "crashes", "state at this point"]);
     for place in reachable_points().filter(|place| tally.armed.contains(&place.point)) {
         table.add_row([

@@ -42,7 +42,7 @@ pub fn table(storm: &Storm, tally: &Tally, outcome: &Outcome) -> String {
         tally.faults.iter().filter(|(kind, _)| **kind != Kind::KillLeader).map(|(_, n)| n).sum();
 
     let mut table = Table::new();
-    table.load_preset(UTF8_HORIZONTAL_ONLY);
+    table.load_style(UTF8_HORIZONTAL_ONLY);
     table.set_header(["storm", "measured", "target"]);
     let mut row = |name: &str, measured: String, target: &str| {
         table.add_row([name, measured.as_str(), target]);

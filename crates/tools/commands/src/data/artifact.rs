@@ -333,7 +333,7 @@ fn usage(context: &Context, client: &Client) -> Result<()> {
     };
     let item = |it: &ArtifactUsage| {
         let node = Some(it.get_node_id()).filter(|node| *node != 0);
-        let principal = Some(it.get_principal()).filter(|_| node.is_none());
+        let principal = node.is_none().then_some(it.get_principal());
         let bytes = it.get_bytes();
         let artifacts = it.get_artifacts();
         let limit = it.get_bytes_max();

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use protobuf::CodedInputStream;
 use raftgrid_client::Client;
+use raftgrid_os::digest::Hasher;
 use raftgrid_proto::KV_SNAPSHOT_MAGIC;
 use raftgrid_proto::etcd::{KeyValue, PutRequest, TxnRequest};
 use raftgrid_proto::limits::{ETCD_VALUES_BYTES_MAX, KV_INLINE_BYTES_MAX};
@@ -14,10 +15,12 @@ use raftgrid_rpc::methods::ETCD_TXN;
 use raftgrid_state_machine::limits::KV_OPERATIONS_MAX;
 use raftgrid_terminal::failure::{Failure, Result};
 use serde_json::json;
-use sha2::{Digest, Sha256};
 
 use crate::context::Context;
 use crate::limits::IMPORT_CALL_TIMEOUT;
+
+/// A snapshot ends with the SHA-256 of all bytes before it.
+const DIGEST_BYTES: u64 = 32;
 
 pub(crate) fn run(context: &Context, client: &Client, path: &Path) -> Result<()> {
     let unreadable = |error: io::Error| {
@@ -76,14 +79,11 @@ fn open_verified(path: &Path) -> io::Result<File> {
         return Err(io::Error::other("it is not a snapshot of raftgrid's keys"));
     }
     file.rewind()?;
-    let mut hash = Sha256::new();
+    let mut hash = Hasher::sha256();
     let mut saved = Vec::new();
-    io::copy(
-        &mut (&file).take(file.metadata()?.len().saturating_sub(Sha256::output_size() as u64)),
-        &mut hash,
-    )?;
+    io::copy(&mut (&file).take(file.metadata()?.len().saturating_sub(DIGEST_BYTES)), &mut hash)?;
     file.read_to_end(&mut saved)?;
-    if hash.finalize()[..] != saved {
+    if hash.digest()[..] != saved {
         return Err(io::Error::other("it is corrupt or incomplete"));
     }
     file.seek(SeekFrom::Start(magic.len() as u64))?;

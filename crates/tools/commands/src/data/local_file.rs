@@ -6,12 +6,12 @@ use std::path::Path;
 
 use raftgrid_base::hex;
 use raftgrid_client::{Client, Upload};
+use raftgrid_os::digest::Hasher;
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::outputs::FOLDER_KIND;
 use raftgrid_proto::v1::PutArtifactResponse;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::{Output, Progress};
-use sha2::{Digest, Sha256};
 
 use crate::packing::credentials;
 
@@ -29,14 +29,15 @@ pub(crate) fn put(
 /// Returns the id of the artifact `input/GROUP/HASH`. So the cluster gets equal content only once.
 pub(crate) fn put_by_content(client: &Client, path: &Path, output: Output) -> Result<String> {
     let (kind, mut source) = open(path, output)?;
-    let mut hash = Sha256::new_with_prefix(kind);
+    let mut hash = Hasher::sha256();
+    hash.update(kind.as_ref());
     let read = source.rewind().and_then(|()| io::copy(&mut source, &mut hash));
     read.map_err(|error| Failure::new(format!("failed to read {}: {error}", path.display()), ""))?;
     // Names are common to all groups.
     let name = format!(
         "input/{}/{}",
         group_of(&client.whoami()?.principal),
-        hex::encode(&hash.finalize()[..16])
+        hex::encode(&hash.digest()[..16])
     );
     let upload = Upload { name, kind: kind.to_owned(), ..Upload::default() };
     Ok(send(client, source, &upload, output)?.take_artifact_id())

@@ -195,7 +195,7 @@ fn python_of_workers(directory: &Path, args: &Up) -> Result<Option<PathBuf>> {
         Some(state) => {
             Ok(launch::python_of(&resume(directory, state, args, &plan)?).map(Path::to_owned))
         }
-        None => Ok(Some(plan.python).filter(|_| plan.workers > 0)),
+        None => Ok((plan.workers > 0).then_some(plan.python)),
     }
 }
 

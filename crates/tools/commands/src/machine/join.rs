@@ -153,7 +153,7 @@ fn promote(
     start::convert(daemon, flags)?;
     let mut former = None;
     if let Some(id) = daemon.machine.replica_id {
-        former = Some(id).filter(|_| is_same_cluster(daemon, &permit.client).unwrap_or(false));
+        former = is_same_cluster(daemon, &permit.client).unwrap_or(false).then_some(id);
         let aside = member::retire(daemon)?;
         context.output.note(format_args!("the files of replica {id} are in {}", aside.display()));
         if promoted.address != daemon.machine.address {

@@ -5,8 +5,8 @@ use std::fs::File;
 use std::io::{self, BufWriter, Read, Seek, Write};
 use std::path::PathBuf;
 
+use raftgrid_os::digest::Hasher;
 use raftgrid_proto::outputs::variant_name;
-use sha2::{Digest, Sha256};
 use tar::{Archive, Builder, EntryType};
 
 /// A tar file that grows by those of the ranks, the lowest first.
@@ -73,9 +73,9 @@ fn contents(part: impl Read) -> io::Result<Vec<Content>> {
         if let Some(target) = entry.link_name()? {
             return Ok(Content::Link(target.into_owned()));
         }
-        let mut hasher = Sha256::new();
+        let mut hasher = Hasher::sha256();
         io::copy(&mut entry, &mut hasher)?;
-        Ok(Content::File(hasher.finalize().to_vec()))
+        Ok(Content::File(hasher.digest().to_vec()))
     };
     Archive::new(part).entries()?.map(content).collect()
 }
