@@ -166,8 +166,6 @@ test-tools: toolchain
 .venv/.made: .venv/.made-for-demo
 	$(call say,Python packages of the examples and tests into .venv)
 	@sh scripts/venv.sh '$(VENV)' examples,dev
-	@# torchft's compiled client works without PyTorch. Its test says so if the client is missing.
-	-@'$(PYTHON)' -m pip install --quiet --no-deps --only-binary :all: torchft==0.2.0
 	@touch '$@'
 
 .venv-docs/.made: scripts/site/requirements.txt | toolchain

@@ -14,10 +14,9 @@ import re
 import subprocess
 import sys
 import time
+import tomllib
 from dataclasses import astuple, dataclass
 from pathlib import Path
-
-import tomllib
 
 DEFINITIONS = Path("scripts/campaigns.toml")
 RECORD = Path("docs/internals/campaigns.md")

@@ -63,8 +63,6 @@ main() {
   step 'Rust' plain_rust_tests main main
   step 'Rust, with Python and etcd' rust_tests main-tools main --run-ignored only
   step 'Python' package_tests python 'main or not processes'
-  step "torchft's client" python_tests torchft "$python" -m main --numprocesses 0 \
-    ml-code/tests/integrations/test_torchft.py
 }
 
 others() {
@@ -78,7 +76,7 @@ others() {
   dashboard=$!
   step 'Other Python tests' package_tests python-others 'processes and not main'
   step 'Frameworks' python_tests frameworks "$frameworks_python" ml-code/tests/integrations \
-    ml-code/tests/tensors/test_modules.py -m 'not campaign and not main'
+    ml-code/tests/tensors/test_modules.py -m 'not campaign'
   step 'The dashboard' wait "$dashboard"
   cat "$reports/dashboard.log"
   step 'Scripts' python_tests scripts "$python" scripts --quiet

@@ -18,14 +18,12 @@ rm -rf "$venv"
 if [ "${RAFTGRID_TORCH:-}" = pip ]; then
   python3 -m venv "$venv"
 elif command -v micromamba >/dev/null 2>&1; then
-  micromamba create --yes --quiet --prefix "$venv" --channel conda-forge python=3.11 pip pytorch-cpu
+  # The last Python that torchft has a build for.
+  micromamba create --yes --quiet --prefix "$venv" --channel conda-forge python=3.13 pip pytorch-cpu
 else
   echo "tests that need PyTorch will be skipped: install micromamba, or set RAFTGRID_TORCH=pip" >&2
   python3 -m venv "$venv"
   install --editable "$code" --requirement "$tests/requirements.txt"
-  # torchft's compiled client works without PyTorch.
-  install --no-deps --only-binary :all: torchft==0.2.0 ||
-    echo "the tests of torchft will be skipped" >&2
   exit
 fi
 install --editable "$code" \

@@ -3,7 +3,7 @@
 import contextlib
 import os
 from pathlib import Path
-from typing import Dict, NamedTuple
+from typing import NamedTuple
 
 
 class ProcessorTime(NamedTuple):
@@ -11,7 +11,7 @@ class ProcessorTime(NamedTuple):
 
     total_s: float
     """It includes threads that have ended."""
-    threads_s: Dict[str, float]
+    threads_s: dict[str, float]
     """By thread id."""
 
     @classmethod

@@ -9,6 +9,7 @@ sync. raftgrid has its default settings, unless a flag changes them.
 """
 
 import argparse
+import itertools
 import json
 import re
 import statistics
@@ -270,7 +271,7 @@ class Run:
             for now, then, direction in zip(after, before[machine], ("out", "in"))
         )
         loads_s = [self._last_s("load", round) for round in range(self._rounds)]
-        rounds_s = [end - start for start, end in zip(loads_s, loads_s[1:])]
+        rounds_s = [end - start for start, end in itertools.pairwise(loads_s)]
         cells = {
             "each sync, s": ", ".join(texts),
             "round, s": f"{statistics.median(rounds_s):.2f}",

@@ -12,7 +12,7 @@ s of S has the training images s, s + S, s + 2S, ... Each step uses some of them
 
 import argparse
 import os
-from typing import Any, Tuple
+from typing import Any
 
 # With several threads, the last bits of a sum would differ between machines.
 os.environ.setdefault(
@@ -33,7 +33,7 @@ SIDE = 8
 TEST_EVERY = 5
 
 
-def load_data() -> Tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
+def load_data() -> tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
     """Returns training images (float32[n, 8, 8, 1], 0 to 1) and labels (int64[n]), and the same for
     the test."""
     digits = load_digits()

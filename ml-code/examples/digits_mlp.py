@@ -13,7 +13,6 @@ shards is the gradient over all images.
 """
 
 import argparse
-from typing import Dict, Tuple
 
 import numpy as np
 from sklearn.datasets import load_digits
@@ -23,10 +22,10 @@ import raftgrid
 PIXELS = 64
 CLASSES = 10
 TEST_EVERY = 5
-Params = Dict[str, np.ndarray]
+Params = dict[str, np.ndarray]
 
 
-def load_data() -> Tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
+def load_data() -> tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
     """Returns training pixels (float32[n, 64], 0 to 1) and labels (int64[n]), and the same for the
     test."""
     digits = load_digits()
@@ -51,7 +50,7 @@ def make_params(seed: int, units: int) -> Params:
     }
 
 
-def forward(params: Params, pixels: np.ndarray) -> Tuple[np.ndarray, np.ndarray]:
+def forward(params: Params, pixels: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Returns the hidden layer (float32[n, units]) and log-probabilities (float32[n, 10])."""
     hidden = np.maximum(pixels @ params["w1"] + params["b1"], 0)
     scores = hidden @ params["w2"] + params["b2"]
@@ -61,7 +60,7 @@ def forward(params: Params, pixels: np.ndarray) -> Tuple[np.ndarray, np.ndarray]
 
 def gradient(
     params: Params, pixels: np.ndarray, labels: np.ndarray
-) -> Tuple[Params, Dict[str, float]]:
+) -> tuple[Params, dict[str, float]]:
     """Returns the gradient of the mean cross-entropy, and the loss and accuracy."""
     hidden, log_probabilities = forward(params, pixels)
     rows = np.arange(len(labels))

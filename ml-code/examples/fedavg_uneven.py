@@ -11,7 +11,6 @@ weighted with the number of patients.
 """
 
 import argparse
-from typing import Dict, Tuple
 
 import numpy as np
 
@@ -21,7 +20,7 @@ FEATURES = 12
 CLASSES = 5
 ROWS_MIN = 20
 TEST_ROWS = 2000
-Params = Dict[str, np.ndarray]
+Params = dict[str, np.ndarray]
 
 
 def draw(rng: np.random.Generator, labels: np.ndarray) -> np.ndarray:
@@ -35,7 +34,7 @@ def shard_size(shard: int) -> int:
     return ROWS_MIN * 2 ** (shard % 8)
 
 
-def shard_data(job_seed: int, shard: int) -> Tuple[np.ndarray, np.ndarray]:
+def shard_data(job_seed: int, shard: int) -> tuple[np.ndarray, np.ndarray]:
     """Returns the features and labels of a shard. Nine of ten rows belong to two classes."""
     rng = np.random.default_rng([job_seed, shard])
     count = shard_size(shard)
@@ -55,7 +54,7 @@ def log_probabilities(params: Params, features: np.ndarray) -> np.ndarray:
 
 def local_epochs(
     params: Params, features: np.ndarray, labels: np.ndarray, epochs: int, rate: float, seed: int
-) -> Tuple[Params, float]:
+) -> tuple[Params, float]:
     """Returns the parameters after SGD with batches of 20 rows, and the mean loss of the last
     epoch."""
     own = {name: array.copy() for name, array in params.items()}

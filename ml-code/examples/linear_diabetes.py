@@ -11,7 +11,6 @@ after a year. Every fifth patient is for the test. Shard s of S has the training
 """
 
 import argparse
-from typing import Dict, Tuple
 
 import numpy as np
 from sklearn.datasets import load_diabetes
@@ -19,10 +18,10 @@ from sklearn.datasets import load_diabetes
 import raftgrid
 
 TEST_EVERY = 5
-Params = Dict[str, np.ndarray]
+Params = dict[str, np.ndarray]
 
 
-def load_data() -> Tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
+def load_data() -> tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
     """Returns training features (float64[n, 10]) and targets (float64[n]), and the same for the
     test.
 
@@ -44,7 +43,7 @@ def predict(params: Params, features: np.ndarray) -> np.ndarray:
     return features @ params["weights"] + params["bias"]
 
 
-def gradient(params: Params, features: np.ndarray, targets: np.ndarray) -> Tuple[Params, float]:
+def gradient(params: Params, features: np.ndarray, targets: np.ndarray) -> tuple[Params, float]:
     """Returns the gradient of the mean squared error, and this error."""
     error = predict(params, features) - targets
     scale = 2.0 / len(targets)

@@ -12,7 +12,6 @@ gradient per step. `--bits 8` divides it by four again.
 """
 
 import argparse
-from typing import Dict, Tuple
 
 import numpy as np
 
@@ -22,10 +21,10 @@ HIDDEN = 32
 ROWS = 4000
 BATCH = 64
 TEST_ROWS = 1000
-Params = Dict[str, np.ndarray]
+Params = dict[str, np.ndarray]
 
 
-def spirals(rng: np.random.Generator, count: int) -> Tuple[np.ndarray, np.ndarray]:
+def spirals(rng: np.random.Generator, count: int) -> tuple[np.ndarray, np.ndarray]:
     """Returns points (float32[n, 2]), and their spirals (float32[n], 0 or 1)."""
     arm = rng.integers(0, 2, count)
     turn = np.sqrt(rng.random(count)) * 1.6 * np.pi
@@ -48,7 +47,7 @@ def make_params(seed: int) -> Params:
     }
 
 
-def forward(params: Params, points: np.ndarray) -> Tuple[np.ndarray, np.ndarray]:
+def forward(params: Params, points: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Returns the hidden layer (float32[n, 32]), and the probability of spiral 1 (float32[n])."""
     hidden = np.tanh(points @ params["w1"] + params["b1"])
     return hidden, 1 / (1 + np.exp(-(hidden @ params["w2"] + params["b2"])))
@@ -56,7 +55,7 @@ def forward(params: Params, points: np.ndarray) -> Tuple[np.ndarray, np.ndarray]
 
 def local_steps(
     params: Params, points: np.ndarray, arms: np.ndarray, steps: int, rate: float, seed: int
-) -> Tuple[Params, float]:
+) -> tuple[Params, float]:
     """Returns the parameters after some steps of SGD with random batches, and the mean loss of
     these steps."""
     own = {name: array.copy() for name, array in params.items()}

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import os
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Iterator, Union
 
 # The crate `checkpoints` knows these names.
 _SAVING = ".raftgrid-saving"
@@ -13,7 +13,7 @@ _COMPLETE = ".raftgrid-complete"
 
 
 @contextlib.contextmanager
-def saving(folder: Union[str, os.PathLike[str]]) -> Iterator[Path]:
+def saving(folder: str | os.PathLike[str]) -> Iterator[Path]:
     """Marks the files in `folder` as one checkpoint, which is complete when the block ends::
 
         with raftgrid.saving(f"out/step-{step}") as folder:

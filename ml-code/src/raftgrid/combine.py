@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, field
-from typing import Union
 
 from ._generated import ml_pb2
 
@@ -96,7 +95,7 @@ class Clipped:
 
     norm: float
     """Largest norm over all tensors of a gradient; above 0."""
-    then: Union[Mean, TrimmedMean, Median] = field(default_factory=Mean)
+    then: Mean | TrimmedMean | Median = field(default_factory=Mean)
     """Combines the scaled gradients."""
 
     def __post_init__(self) -> None:
@@ -112,4 +111,4 @@ class Clipped:
         return Combine(inner.strategy, inner.trim_fraction, float(self.norm))
 
 
-Combination = Union[Mean, TrimmedMean, Median, Clipped]
+Combination = Mean | TrimmedMean | Median | Clipped

@@ -19,8 +19,9 @@ import os
 import re
 import sys
 import time
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any, Dict, Iterator, List, NamedTuple, Optional, Sequence
+from typing import Any, NamedTuple
 
 import grpc
 
@@ -75,7 +76,7 @@ class _TensorBoard:
         self.destination = os.path.join(folder, job.job_id)
         self._writer = SummaryWriter(self.destination, purge_step=0, flush_secs=1)
 
-    def write(self, points: List[_Point], next_round: int) -> None:
+    def write(self, points: list[_Point], next_round: int) -> None:
         for point in points:
             self._writer.add_scalar(
                 point.name, point.value, point.step, walltime=point.time_ms / 1000
@@ -125,7 +126,7 @@ class _Mlflow:
         except self._error as error:
             raise RaftgridError(f"failed to write to MLflow: {error}") from error
 
-    def write(self, points: List[_Point], next_round: int) -> None:
+    def write(self, points: list[_Point], next_round: int) -> None:
         metrics = [
             self._entities.Metric(_mlflow_name(it.name), it.value, it.time_ms, it.step)
             for it in points
@@ -170,7 +171,7 @@ class _Wandb:
         self.next_round = max(self._run.step - 1, 0)
         self.destination = f"W&B run {self._run.id}"
 
-    def write(self, points: List[_Point], next_round: int) -> None:
+    def write(self, points: list[_Point], next_round: int) -> None:
         for (step, time_ms), of_round in itertools.groupby(
             points, lambda it: (it.step, it.time_ms)
         ):
@@ -181,7 +182,7 @@ class _Wandb:
         self._run.finish(exit_code=int(job.phase in _ENDED and job.phase != job_pb2.JOB_COMPLETED))
 
 
-def _settings(job: job_pb2.Job) -> Dict[str, int]:
+def _settings(job: job_pb2.Job) -> dict[str, int]:
     return {
         name: getattr(job.spec.train, name) for name in ("shards", "trainers", "rounds", "seed")
     }
@@ -218,7 +219,7 @@ def _pages(client: Client, name: str, from_round: int) -> Iterator[Sequence[job_
         from_round = page.next_round
 
 
-def _points(rounds: Sequence[job_pb2.RoundSummary]) -> List[_Point]:
+def _points(rounds: Sequence[job_pb2.RoundSummary]) -> list[_Point]:
     return [
         _Point(name, float(value), summary.committed_at_ms, summary.round + 1)
         for summary in rounds
@@ -250,7 +251,7 @@ def _export(client: Client, job: job_pb2.Job, target: Any, follow: bool) -> int:
         target.close(job)
 
 
-def main(argv: Optional[Sequence[str]] = None) -> int:
+def main(argv: Sequence[str] | None = None) -> int:
     """Runs the command. Returns 0, or 1 if it has failed, or 130 after Ctrl-C. Raises SystemExit if
     an argument is invalid."""
     parser = argparse.ArgumentParser(

@@ -14,8 +14,9 @@ import json
 import os
 import sys
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Dict, Iterator, List, Optional
+from typing import Any
 
 from accelerate.utils import save_fsdp_model
 from transformers import TrainerCallback
@@ -39,7 +40,7 @@ def attach(
     trainer: Any,
     *,
     every: int = EVERY_DEFAULT,
-    outer: Optional[Optimizer] = None,
+    outer: Optimizer | None = None,
     bits: int = 32,
     delay: int = 0,
     trained_later: Any = (),
@@ -67,16 +68,16 @@ class TrainerRun(Shard, TrainerCallback):
     _OWN_PLACE = ("output_dir", "callbacks")
 
     def __init__(
-        self, trainer: Any, every: int, averaging: Averaging, split: bool, named: Dict[str, Any]
+        self, trainer: Any, every: int, averaging: Averaging, split: bool, named: dict[str, Any]
     ) -> None:
         if getattr(trainer.args, "sync_ref_model", False):  # TRL then changes it like an average
             named = {"ref_model": trainer.ref_model, **named}
         super().__init__(every, averaging, {"model": trainer.model, **named})
-        self.checkpoint: Optional[str] = None
+        self.checkpoint: str | None = None
         """Pass it to `train` as `resume_from_checkpoint`. It is None at the first start."""
         self._host = trainer
         self._loader: Any = None
-        self._cursor: Optional[Cursor] = None
+        self._cursor: Cursor | None = None
         """None before the first batch of an epoch."""
         self._skipped_batches = 0
         self._epoch = -1
@@ -152,7 +153,7 @@ class TrainerRun(Shard, TrainerCallback):
             return split_dataset_by_node(dataset, self.shard, self.num_shards)
         return dataset.select(own.indices) if isinstance(dataset, datasets.Dataset) else own
 
-    def _prepare_resume(self, place: Dict[str, Any]) -> None:
+    def _prepare_resume(self, place: dict[str, Any]) -> None:
         """Writes the checkpoint from which the `Trainer` takes its position."""
         args = self._host.args
         self._restore_outputs()
@@ -193,7 +194,7 @@ class TrainerRun(Shard, TrainerCallback):
         host.save_model(folder)
         host.args.push_to_hub = pushes
 
-    def _place(self) -> Dict[str, Any]:
+    def _place(self) -> dict[str, Any]:
         return {
             "step": self._host.state.global_step,
             "state": json.dumps(dataclasses.asdict(self._host.state)),
@@ -204,7 +205,7 @@ class TrainerRun(Shard, TrainerCallback):
             "marks": self._cursor.marks() if self._cursor else {},
         }
 
-    def _stateful_callbacks(self) -> List[Any]:
+    def _stateful_callbacks(self) -> list[Any]:
         callbacks = self._host.callback_handler.callbacks
         return [each for each in callbacks if isinstance(each, ExportableState)]
 
@@ -258,7 +259,7 @@ class TrainerRun(Shard, TrainerCallback):
             self._keep(self._capture(self._place(), with_model=not self._is_model_synced))
         return self._fetch_batches(self._cursor, *args, **options)
 
-    def _seek(self, cursor: Cursor, place: Dict[str, Any]) -> None:
+    def _seek(self, cursor: Cursor, place: dict[str, Any]) -> None:
         position = self._skipped_batches if has_length(self._loader) else place["position"]
         marks = place["marks"]
         if position == 0:
@@ -300,7 +301,7 @@ class TrainerRun(Shard, TrainerCallback):
     def on_evaluate(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         self._follow_main_shard(state, control)
 
-    def on_log(self, args: Any, state: Any, control: Any, logs: Dict[str, Any], **_: Any) -> None:
+    def on_log(self, args: Any, state: Any, control: Any, logs: dict[str, Any], **_: Any) -> None:
         if "train_runtime" not in logs:
             self.record(**{name: value for name, value in logs.items() if type(value) is float})
             return

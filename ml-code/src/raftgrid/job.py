@@ -5,8 +5,9 @@ from __future__ import annotations
 import math
 import os
 import time
+from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Any, Dict, Iterator, Mapping, Optional, TypeVar, overload
+from typing import Any, TypeVar, overload
 
 from ._aggregation.round_rule import RoundRule
 from ._client import artifacts
@@ -47,9 +48,9 @@ class Job:
         self._trainer = Trainer(backend)
         self._should_stop_asked_s = -math.inf
         self._should_stop = False
-        self._assignment: Optional[Assignment] = None
+        self._assignment: Assignment | None = None
         """The step that `rounds` has yielded last, until it ends."""
-        self._last_round: Optional[int] = None
+        self._last_round: int | None = None
         """Set by `stop`."""
 
     @property
@@ -111,7 +112,7 @@ class Job:
         return self._trainer.island.size
 
     @property
-    def config(self) -> Dict[str, Any]:
+    def config(self) -> dict[str, Any]:
         """The `config` of the job file."""
         return dict(self._info.config)
 
@@ -179,13 +180,13 @@ class Job:
     def init_model(
         self,
         params: Any,
-        optimizer: Optional[Optimizer] = None,
+        optimizer: Optimizer | None = None,
         *,
-        schedule: Optional[Schedule] = None,
-        combine: Optional[Combination] = None,
+        schedule: Schedule | None = None,
+        combine: Combination | None = None,
         bits: int = 32,
         trained_later: Any = (),
-        store_frozen: Optional[bool] = None,
+        store_frozen: bool | None = None,
     ) -> PushResult:
         """Offers the first model. Call it in every process, before `rounds`.
 
@@ -342,7 +343,7 @@ class Job:
 
 
 def init(
-    *, rounds: Optional[int] = None, num_shards: Optional[int] = None, seed: Optional[int] = None
+    *, rounds: int | None = None, num_shards: int | None = None, seed: int | None = None
 ) -> Job:
     """Connects to the worker. Without a cluster, starts a job in this process.
 
@@ -357,7 +358,7 @@ def init(
 
 
 def connect(
-    rounds: Optional[int] = None, num_shards: Optional[int] = None, seed: Optional[int] = None
+    rounds: int | None = None, num_shards: int | None = None, seed: int | None = None
 ) -> Backend:
     """Returns the backend of this process. See `init`."""
     if address := os.environ.get("RAFTGRID_TASK_API", ""):
@@ -391,7 +392,7 @@ def _print_limits_of_trainer() -> None:
         )
 
 
-def _setting(name: str, argument: Optional[int], default: int, minimum: int) -> int:
+def _setting(name: str, argument: int | None, default: int, minimum: int) -> int:
     text = os.environ.get(name, "")
     try:
         value = int(text) if text else (default if argument is None else int(argument))

@@ -11,8 +11,9 @@ from __future__ import annotations
 import contextlib
 import copy
 import threading
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Any, Callable, Dict, Optional, Set, Tuple
+from typing import Any
 
 import joblib
 from joblib.parallel import AutoBatchingMixin, ParallelBackendBase
@@ -23,7 +24,7 @@ from .errors import RaftgridError
 from .executor._executor import Executor
 from .executor._future import CallFuture
 
-_shared: Dict[Tuple[str, int], Executor] = {}
+_shared: dict[tuple[str, int], Executor] = {}
 """By cluster and `max_workers`. They stay until the script ends, and their runners with them."""
 _sharing = threading.Lock()
 
@@ -39,14 +40,14 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):
     default_n_jobs = -1
     supports_retrieve_callback = True
 
-    def __init__(self, executor: Optional[Executor] = None, **options: Any) -> None:
+    def __init__(self, executor: Executor | None = None, **options: Any) -> None:
         super().__init__(**options)
         self._given = executor
         self._executor = executor
-        self._open: Set[CallFuture[Any]] = set()
+        self._open: set[CallFuture[Any]] = set()
         self._callbacks = ThreadPoolExecutor(1, "raftgrid-joblib")
 
-    def configure(self, n_jobs: Optional[int] = -1, parallel: Any = None, **options: Any) -> int:
+    def configure(self, n_jobs: int | None = -1, parallel: Any = None, **options: Any) -> int:
         if {**self.backend_kwargs, **options}.get("initializer"):
             raise ValueError(
                 "the backend raftgrid has no `initializer`: "
@@ -58,7 +59,7 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):
             self._executor = _shared_executor(min(count, RUNNERS_MAX))
         return count
 
-    def effective_n_jobs(self, n_jobs: Optional[int]) -> int:
+    def effective_n_jobs(self, n_jobs: int | None) -> int:
         if n_jobs == 0:
             raise ValueError("n_jobs == 0 in Parallel has no meaning; try: -1, for all slots")
         if n_jobs is not None and n_jobs > 0:
@@ -72,7 +73,7 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):
         return 1 if self._given is not None and self._given.name else super().compute_batch_size()
 
     def submit(
-        self, func: Any, callback: Optional[Callable[[Future[Any]], None]] = None
+        self, func: Any, callback: Callable[[Future[Any]], None] | None = None
     ) -> Future[Any]:
         assert self._executor is not None
         # As arguments, the large values of these calls are stored once for all batches.

@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import os
 import time
-from typing import Any, Dict, Iterator, NamedTuple, Optional, Tuple, Union
+from collections.abc import Iterator
+from typing import Any, NamedTuple
 
 import grpc
 
@@ -30,7 +31,7 @@ class WriteRefused(RaftgridError):
     help."""
 
 
-def _as_bytes(data: Union[bytes, str]) -> bytes:
+def _as_bytes(data: bytes | str) -> bytes:
     return data.encode() if isinstance(data, str) else data
 
 
@@ -55,21 +56,21 @@ class Keys:
 
     def __init__(
         self,
-        client: Optional[Client] = None,
+        client: Client | None = None,
         task_id: str = "",
         lease_epoch: int = 0,
         job_id: str = "",
         timeout_s: float = CALL_TIMEOUT_S,
     ) -> None:
         self._client = client if client is not None else client_from_environment()
-        self._task: Dict[str, Any] = dict(task_id=task_id, lease_epoch=lease_epoch)
+        self._task: dict[str, Any] = dict(task_id=task_id, lease_epoch=lease_epoch)
         self._job_id = job_id
         self._timeout_s = timeout_s
         self.prefix = os.environ.get("RAFTGRID_KEY_PREFIX", "")
         """What the cluster stores before each key."""
 
     @classmethod
-    def for_task(cls, client: Optional[Client] = None, timeout_s: float = CALL_TIMEOUT_S) -> "Keys":
+    def for_task(cls, client: Client | None = None, timeout_s: float = CALL_TIMEOUT_S) -> Keys:
         """Returns the keys of this process's task and job. Outside of a task, they belong to
         none."""
         environ = os.environ
@@ -77,7 +78,7 @@ class Keys:
         task_id = environ.get("RAFTGRID_TASK", "") if epoch else ""
         return cls(client, task_id, epoch, environ.get("RAFTGRID_JOB", ""), timeout_s)
 
-    def without_job(self) -> "Keys":
+    def without_job(self) -> Keys:
         """Returns the same keys. Those that it writes stay when the job ends."""
         return Keys(self._client, timeout_s=self._timeout_s, **self._task)
 
@@ -91,13 +92,13 @@ class Keys:
                 f"failed to write key {request.key!r}: {error}; put large data in an artifact"
             ) from None
 
-    def get(self, key: str) -> Optional[Value]:
+    def get(self, key: str) -> Value | None:
         """Returns the current value, or None if the key doesn't exist."""
         request = kv_pb2.GetRequest(key=self.prefix + key, linearizable=True)
         response = self._client.call_any(_KV, "Get", request, self._timeout_s)
         return Value(response.data, response.revision) if response.found else None
 
-    def items(self, prefix: str, with_data: bool = True) -> Iterator[Tuple[str, Value]]:
+    def items(self, prefix: str, with_data: bool = True) -> Iterator[tuple[str, Value]]:
         """Yields the keys that begin with `prefix`, in the order of their bytes. It reads them in
         pages, so it may miss a key that is written in the meantime."""
         request = kv_pb2.ListRequest(
@@ -112,7 +113,7 @@ class Keys:
                 return
             request.page_token = page.next_page_token
 
-    def put(self, key: str, data: Union[bytes, str]) -> int:
+    def put(self, key: str, data: bytes | str) -> int:
         """Sets the key, and returns its new revision. A text is stored as UTF-8."""
         request = kv_pb2.AddRequest(
             key=self.prefix + key,
@@ -124,8 +125,8 @@ class Keys:
         return self._write("Add", request).revision
 
     def compare_and_set(
-        self, key: str, data: Union[bytes, str], expected: int
-    ) -> Tuple[bool, Optional[Value]]:
+        self, key: str, data: bytes | str, expected: int
+    ) -> tuple[bool, Value | None]:
         """Sets the key if its revision is `expected`. With 0, the key must not exist.
 
         Returns whether it was set, and the value after the call.
@@ -149,7 +150,7 @@ class Keys:
         )
         return self._write("Delete", request).deleted
 
-    def wait(self, key: str, timeout_s: float) -> Optional[Value]:
+    def wait(self, key: str, timeout_s: float) -> Value | None:
         """Waits until the key exists, and returns its value. Returns None after `timeout_s`
         seconds."""
         deadline = time.monotonic() + timeout_s
@@ -160,7 +161,7 @@ class Keys:
                 return value
             self.watch(key, min(left_s, KEY_WATCH_S))
 
-    def watch(self, key: str, timeout_s: float, after: int = 0) -> Optional[Value]:
+    def watch(self, key: str, timeout_s: float, after: int = 0) -> Value | None:
         """Returns the value as soon as one replica has it, which may be an old one. Returns None
         after the timeout, in whole seconds and at least one, or when the replica fails. With
         `after`, the value must have a higher revision."""

@@ -17,9 +17,10 @@ import re
 import shutil
 import tempfile
 import warnings
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple
+from typing import Any
 
 from lightning.fabric.utilities.seed import pl_worker_init_function
 from lightning.pytorch import Callback
@@ -92,7 +93,7 @@ class Rounds(Shard, Callback):
         model: Any,
         *,
         every: int = EVERY_DEFAULT,
-        outer: Optional[Optimizer] = None,
+        outer: Optimizer | None = None,
         bits: int = 32,
         delay: int = 0,
         trained_later: Any = (),
@@ -101,20 +102,20 @@ class Rounds(Shard, Callback):
         super().__init__(
             every, Averaging(outer, bits, trained_later, delay), {"model": model, **named}
         )
-        self.checkpoint: Optional[str] = None
+        self.checkpoint: str | None = None
         """Pass it to `fit` as `ckpt_path`. It is None at the first start."""
-        self._cursor: Optional[Cursor] = None
+        self._cursor: Cursor | None = None
         self._global_step = 0
         """After the last batch."""
         self._has_ended_epoch = False
         self._is_resumed_epoch = False
-        self._omitted_steps: List[Callable[[], None]] = []
-        self._settings: List[_settings.Settings] = []
+        self._omitted_steps: list[Callable[[], None]] = []
+        self._settings: list[_settings.Settings] = []
         self._is_saving = False
         self._uses_distributed_sampler = True
         self._host: Any = None
         """The `Trainer`. None before `fit`."""
-        self._early_loaders: List[_Loader] = []
+        self._early_loaders: list[_Loader] = []
         """Those from before `fit`, when the strategy isn't known."""
         if self._is_in_job and all(each.is_meta for each in model.parameters()):
             self._refuse(f"the module has no weights yet: {_BUILD_EARLY}")
@@ -188,7 +189,7 @@ class Rounds(Shard, Callback):
             self.checkpoint = str(self._path)
             warnings.filterwarnings("ignore", "You're resuming from a checkpoint that ended before")
 
-    def _save(self, trainer: Any, position: int, marks: Dict[int, Any]) -> Dict[str, Any]:
+    def _save(self, trainer: Any, position: int, marks: dict[int, Any]) -> dict[str, Any]:
         """Writes Lightning's checkpoint, and returns the place."""
         self._trainer.island.from_first(lambda: shutil.rmtree(self._path, ignore_errors=True))
         unused = [number for number, each in enumerate(trainer.optimizers) if not each.state]
@@ -257,13 +258,13 @@ class Rounds(Shard, Callback):
                     "a checkpoint by time has only one shard's model: write every_n_train_steps"
                 )
 
-    def on_save_checkpoint(self, trainer: Any, pl_module: Any, checkpoint: Dict[str, Any]) -> None:
+    def on_save_checkpoint(self, trainer: Any, pl_module: Any, checkpoint: dict[str, Any]) -> None:
         """`fit` needs no hyperparameters, and refuses to load some, such as paths."""
         for key in list(checkpoint) if self._is_saving else ():
             if key.endswith(("hyper_parameters", "hparams_type")):
                 del checkpoint[key]
 
-    def on_load_checkpoint(self, trainer: Any, pl_module: Any, checkpoint: Dict[str, Any]) -> None:
+    def on_load_checkpoint(self, trainer: Any, pl_module: Any, checkpoint: dict[str, Any]) -> None:
         """Each attempt has another folder, in which `ModelCheckpoint` would forget its best."""
         if self._target is None:
             return
@@ -302,7 +303,7 @@ class Rounds(Shard, Callback):
         if self._target is not None:
             self._resume(trainer, self._target)
 
-    def _resume(self, trainer: Any, place: Dict[str, Any]) -> None:
+    def _resume(self, trainer: Any, place: dict[str, Any]) -> None:
         self._is_resumed_epoch = True
         trainer.callback_metrics.update(place["metrics"])
         _clear_optimizers(trainer, place["unused optimizers"])
@@ -395,18 +396,18 @@ class Rounds(Shard, Callback):
         trainer.should_stop = trainer.should_stop or self._has_ended
 
 
-def _clear_optimizers(trainer: Any, numbers: List[int]) -> None:
+def _clear_optimizers(trainer: Any, numbers: list[int]) -> None:
     """A distributed checkpoint makes one step with an optimizer that has no state yet. Adam would
     count that step."""
     for number in numbers:
         trainer.optimizers[number].state.clear()
 
 
-def _shapes(module: Any) -> Dict[str, Tuple[int, ...]]:
+def _shapes(module: Any) -> dict[str, tuple[int, ...]]:
     return {name: tuple(each.shape) for name, each in torch_module.all_parameters(module).items()}
 
 
-def _savers(trainer: Any) -> List[Any]:
+def _savers(trainer: Any) -> list[Any]:
     return [each for each in trainer.callbacks if isinstance(each, ModelCheckpoint)]
 
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, fields
-from typing import Any, Union
+from typing import Any
 
 import numpy as np
 
@@ -301,4 +301,4 @@ class DiLoCo:
         )
 
 
-Optimizer = Union[SGD, Adam, AdamW, Average, FedAvg, FedAvgM, FedAdam, DiLoCo]
+Optimizer = SGD | Adam | AdamW | Average | FedAvg | FedAvgM | FedAdam | DiLoCo

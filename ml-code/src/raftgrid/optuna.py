@@ -11,9 +11,10 @@ import contextlib
 import io
 import json
 import os
+from collections.abc import Callable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from functools import partial
-from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple, Type
+from typing import Any
 
 import cloudpickle
 import optuna
@@ -34,7 +35,7 @@ class JournalBackend(BaseJournalBackend):
     """Stores entry N of a journal as the replicated key `optuna/NAME/N`. A compare-and-set gives
     each number to one writer. A pickled copy uses the cluster of the process that loads it."""
 
-    def __init__(self, name: str, client: Optional[Client] = None) -> None:
+    def __init__(self, name: str, client: Client | None = None) -> None:
         if not name or "/" in name:
             raise ValueError(f"invalid name {name!r}: it must not be empty or contain '/'")
         connection = (client or Client()).connection
@@ -54,15 +55,15 @@ class JournalBackend(BaseJournalBackend):
             self._keys = Client().connection.keys(prefix)
         self._length = 0
 
-    def read_logs(self, log_number_from: int) -> List[Dict[str, Any]]:
+    def read_logs(self, log_number_from: int) -> list[dict[str, Any]]:
         listed = dict(self._keys.items("")) if log_number_from == 0 else {}
-        logs: List[Dict[str, Any]] = []
+        logs: list[dict[str, Any]] = []
         while value := listed.get(key := _key(log_number_from + len(logs))) or self._keys.get(key):
             logs.append(json.loads(value.data))
         self._length = max(self._length, log_number_from + len(logs))
         return logs
 
-    def append_logs(self, logs: List[Dict[str, Any]]) -> None:
+    def append_logs(self, logs: list[dict[str, Any]]) -> None:
         for log in logs:
             number = self._length
             while not self._keys.compare_and_set(_key(number), json.dumps(log), 0)[0]:
@@ -74,7 +75,7 @@ def _key(number: int) -> str:
     return f"{number:012}"
 
 
-def storage(name: str = "default", client: Optional[Client] = None) -> JournalStorage:
+def storage(name: str = "default", client: Client | None = None) -> JournalStorage:
     """Returns a storage for `optuna.create_study` and `optuna.load_study`, in scripts and in tasks.
 
     Args:
@@ -92,15 +93,15 @@ class _Storage(JournalStorage):
 class _StorageFinder(cloudpickle.Pickler):
     """A study doesn't tell its storage. The workers get the one that is in its pickle."""
 
-    found: Optional[_Storage] = None
+    found: _Storage | None = None
 
     @classmethod
-    def search(cls, study: optuna.Study) -> Optional[_Storage]:
+    def search(cls, study: optuna.Study) -> _Storage | None:
         finder = cls(io.BytesIO())
         finder.dump(study)
         return finder.found
 
-    def persistent_id(self, value: Any) -> Optional[str]:
+    def persistent_id(self, value: Any) -> str | None:
         if not isinstance(value, _Storage):
             return None
         self.found = value
@@ -118,7 +119,7 @@ def optimize(
     n_trials: int,
     executor: Executor,
     *,
-    catch: Tuple[Type[Exception], ...] = (),
+    catch: tuple[type[Exception], ...] = (),
 ) -> None:
     """Runs trials on the executor until the study has `n_trials` that have ended, or until
     `study.stop`.
@@ -137,7 +138,7 @@ def optimize(
             "the workers can't reach the study; "
             "try: create_study(storage=raftgrid.optuna.storage())"
         )
-    running: Dict[Future[Any], optuna.Trial] = {}
+    running: dict[Future[Any], optuna.Trial] = {}
 
     def start(trial: optuna.Trial) -> None:
         # The time tells it from the trial of a deleted study with the same name.
@@ -167,7 +168,7 @@ def _tell(
     study: optuna.Study,
     trial: optuna.Trial,
     future: Future[Any],
-    catch: Tuple[Type[Exception], ...],
+    catch: tuple[type[Exception], ...],
 ) -> optuna.trial.FrozenTrial:
     try:
         value = future.result()
@@ -187,7 +188,7 @@ def _tell(
 def _stoppable(study: optuna.Study) -> Iterator[Callable[[], bool]]:
     """Overrides `study.stop`, which fails outside Optuna's own loop. A sampler calls it when it has
     tried all values."""
-    stops: List[None] = []
+    stops: list[None] = []
     study.stop = partial(stops.append, None)
     try:
         yield lambda: bool(stops)

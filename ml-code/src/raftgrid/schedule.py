@@ -13,7 +13,7 @@ from __future__ import annotations
 import math
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
-from typing import ClassVar, Union
+from typing import ClassVar
 
 from ._common.portable_math import cos, power
 from ._generated import ml_pb2
@@ -139,7 +139,7 @@ class StepDecay:
         )
 
 
-Schedule = Union[Constant, Cosine, Linear, StepDecay]
+Schedule = Constant | Cosine | Linear | StepDecay
 
 
 def _check_warmup(rounds: int) -> None:

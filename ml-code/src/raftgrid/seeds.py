@@ -8,11 +8,11 @@ import os
 import random
 import struct
 import sys
-from typing import Any, Union
+from typing import Any
 
 import numpy as np
 
-Seed = Union[int, bytes]
+Seed = int | bytes
 """A number from 0 to 2**63 - 1, or a secret of `new_secret`."""
 
 # The layout of `torch.get_rng_state()`, which holds the words of a Mersenne Twister.

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import secrets
-from typing import Any, Container, Dict, Mapping, Optional, Set, TypeVar, overload
+from collections.abc import Container, Mapping
+from typing import Any, TypeVar, overload
 
 import numpy as np
 
@@ -102,7 +103,7 @@ class Step:
             self._has_state = True
         return self._state
 
-    def rows(self, total: int, count: Optional[int] = None, *, shuffle: bool = True) -> np.ndarray:
+    def rows(self, total: int, count: int | None = None, *, shuffle: bool = True) -> np.ndarray:
         """Returns this shard's next rows. The shards together get each row once in each epoch, and
         `gridctl job audit` checks it.
 
@@ -159,7 +160,7 @@ class Step:
         self,
         grads: Any,
         weight: float = 1.0,
-        metrics: Optional[Mapping[str, float]] = None,
+        metrics: Mapping[str, float] | None = None,
         *,
         state: Any = None,
     ) -> PushResult:
@@ -219,7 +220,7 @@ class Step:
         before: Any,
         after: Any,
         weight: float = 1.0,
-        metrics: Optional[Mapping[str, float]] = None,
+        metrics: Mapping[str, float] | None = None,
         *,
         state: Any = None,
     ) -> PushResult:
@@ -260,7 +261,7 @@ class Step:
             self._island.check_equal("values", _without(end, untrained | _sharded(after)))
         if self._island.rank > 0:
             return self._assignment.push({}, weight, metrics, state)
-        delta: Dict[str, Any] = {}
+        delta: dict[str, Any] = {}
         for name, array in start.items():
             if name in untrained:
                 delta[name + gradient_encoding.CHANGE_SUFFIX] = gradient_encoding.change(
@@ -270,7 +271,7 @@ class Step:
                 delta[name] = tensor_file.Delta(array, end[name])
         return self._assignment.push(delta, weight, metrics, state)
 
-    def skip(self, metrics: Optional[Mapping[str, float]] = None) -> PushResult:
+    def skip(self, metrics: Mapping[str, float] | None = None) -> PushResult:
         """Ends this step without a gradient, because the shard has no data in this round.
 
         The round doesn't wait for the shard, and its mean is that of the others. The state of the
@@ -283,7 +284,7 @@ class Step:
         return str(self._info)
 
 
-def _sharded(params: Any) -> Set[str]:
+def _sharded(params: Any) -> set[str]:
     """Returns the names of the parameters of which each rank has only a part."""
     named = torch_module.all_parameters(params) if pytree.is_module(params) else {}
     return {name for name, parameter in named.items() if torch_module.is_sharded(parameter)}

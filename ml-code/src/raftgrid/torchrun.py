@@ -20,7 +20,8 @@ import base64
 import datetime
 import hashlib
 import time
-from typing import TYPE_CHECKING, Any, Callable, List, Optional, Tuple
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
 from torch.distributed import Store
 from torch.distributed.elastic.rendezvous import RendezvousHandler, RendezvousParameters
@@ -57,13 +58,13 @@ class RaftgridRendezvousBackend(RendezvousBackend):
     def name(self) -> str:
         return "raftgrid"
 
-    def get_state(self) -> Optional[Tuple[bytes, Token]]:
+    def get_state(self) -> tuple[bytes, Token] | None:
         value = _call(lambda: self._keys.get(self._key))
         return None if value is None else (value.data, value.revision)
 
     def set_state(
-        self, state: bytes, token: Optional[Token] = None
-    ) -> Optional[Tuple[bytes, Token, bool]]:
+        self, state: bytes, token: Token | None = None
+    ) -> tuple[bytes, Token, bool] | None:
         """Without a token, there must be no state yet."""
         if token is not None and not isinstance(token, int):
             # The token comes from another backend, so it can't be the current one.
@@ -133,7 +134,7 @@ class RaftgridStore(Store):
             if swapped:
                 return total
 
-    def wait(self, keys: List[Any], override_timeout: Optional[datetime.timedelta] = None) -> None:
+    def wait(self, keys: list[Any], override_timeout: datetime.timedelta | None = None) -> None:
         """Waits until all keys exist. Raises LookupError after the timeout."""
         timeout = self._timeout if override_timeout is None else override_timeout
         deadline = time.monotonic() + timeout.total_seconds()
@@ -141,7 +142,7 @@ class RaftgridStore(Store):
             if self._keys.wait(self._name(key), max(0.0, deadline - time.monotonic())) is None:
                 raise LookupError(f"key {_text(key)!r} was not set within {timeout}")
 
-    def check(self, keys: List[Any]) -> bool:
+    def check(self, keys: list[Any]) -> bool:
         """Returns whether all keys exist."""
         return all(self._keys.get(self._name(key)) is not None for key in keys)
 

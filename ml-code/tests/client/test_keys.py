@@ -46,7 +46,7 @@ def test_request_ids_are_uuids_with_the_current_time():
     made = [uuid.UUID(request_id()) for _ in range(100)]
     assert all(one.version == 7 and one.variant == uuid.RFC_4122 for one in made)
     assert len(set(made)) == 100
-    now_ms = datetime.datetime.now(datetime.timezone.utc).timestamp() * 1000
+    now_ms = datetime.datetime.now(datetime.UTC).timestamp() * 1000
     assert all(abs((one.int >> 80) - now_ms) < 60_000 for one in made)
 
 

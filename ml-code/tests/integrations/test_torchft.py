@@ -19,7 +19,7 @@ EXAMPLE = Path(__file__).parents[2] / "examples/torchft/train.py"
 
 torchft = load_torchft()
 pytestmark = pytest.mark.skipif(
-    torchft is None, reason="needs torchft: pip install --no-deps torchft==0.2.0"
+    torchft is None, reason="needs torchft 0.2.0, which has builds up to Python 3.13"
 )
 
 
@@ -36,7 +36,6 @@ def in_parallel(function, items):
         return list(pool.map(function, items))
 
 
-@pytest.mark.main
 def test_no_call_fails_while_leaders_are_killed(grid):
     urls = [grid.endpoint("job", "--min-replicas", 8) for _ in range(8)]
     with Job(urls, allreduce=True) as job:

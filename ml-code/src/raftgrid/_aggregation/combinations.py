@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import math
-from typing import AbstractSet, Callable, List, Mapping, Sequence, Tuple
+from collections.abc import Callable, Mapping, Sequence, Set
 
 import numpy as np
 
@@ -19,8 +19,8 @@ _BLOCKS_AT_ONCE = 256
 
 def combine(
     rule: Combine,
-    contributions: Sequence[Tuple[float, Params]],
-    changes: Sequence[AbstractSet[str]] = (),
+    contributions: Sequence[tuple[float, Params]],
+    changes: Sequence[Set[str]] = (),
 ) -> Params:
     """Combines gradients, which are given with their weights in the order of the shards. `changes`
     has the names in each contribution that are changes, and empty means that none has any."""
@@ -43,13 +43,13 @@ def combine(
 
 
 def _by_element(
-    contributions: Sequence[Tuple[float, Params]], reduce: Callable[[np.ndarray], np.ndarray]
+    contributions: Sequence[tuple[float, Params]], reduce: Callable[[np.ndarray], np.ndarray]
 ) -> Params:
     """Calls `reduce` for each tensor with a float64 array, whose columns have the sorted values of
     an element."""
     combined: Params = {}
     for name, first in contributions[0][1].items():
-        rows: List[np.ndarray] = [np.ravel(params[name]) for _, params in contributions]
+        rows: list[np.ndarray] = [np.ravel(params[name]) for _, params in contributions]
         ordered = _sorted(np.stack(rows)).astype(np.float64)
         combined[name] = reduce(ordered).astype(first.dtype).reshape(first.shape)
     return combined
@@ -93,7 +93,7 @@ def l2_norm(params: Mapping[str, np.ndarray]) -> float:
     return math.sqrt(total)
 
 
-def _block_sums(values: np.ndarray) -> List[float]:
+def _block_sums(values: np.ndarray) -> list[float]:
     width = min(-(-values.size // _LANES) * _LANES, _BLOCK)
     squares = np.zeros((-(-values.size // width), width // _LANES, _LANES))
     # The zeros at the end change no sum, since squares are not negative.
@@ -104,7 +104,7 @@ def _block_sums(values: np.ndarray) -> List[float]:
     return list(lanes[:, 0].tolist())
 
 
-def clip(params: Params, norm_max: float, changed: AbstractSet[str] = frozenset()) -> Params:
+def clip(params: Params, norm_max: float, changed: Set[str] = frozenset()) -> Params:
     """Scales the arrays down to `norm_max` if their norm is larger, except those in `changed`."""
     gradients = {name: array for name, array in params.items() if name not in changed}
     norm = l2_norm(gradients)

@@ -9,7 +9,8 @@ dtype.
 from __future__ import annotations
 
 import math
-from typing import AbstractSet, Dict, List, NamedTuple, Tuple
+from collections.abc import Set
+from typing import NamedTuple
 
 import numpy as np
 
@@ -23,7 +24,7 @@ FIRST_MOMENT_PREFIX = "first_moment/"
 SECOND_MOMENT_PREFIX = "second_moment/"
 STEP_NAME = "step"
 
-_Result = Tuple[np.ndarray, List[np.ndarray]]
+_Result = tuple[np.ndarray, list[np.ndarray]]
 """A tensor and its slots after a step."""
 
 
@@ -44,8 +45,8 @@ def server_step(
     params: Params,
     combined: Params,
     state: Params,
-    changes: AbstractSet[str] = frozenset(),
-) -> Tuple[Params, Params]:
+    changes: Set[str] = frozenset(),
+) -> tuple[Params, Params]:
     """Returns the parameters and the optimizer's state after a step.
 
     combined: the combined gradients of the round.
@@ -111,7 +112,7 @@ def _settings_of(optimizer: Optimizer) -> _Settings:
     return _Settings(optimizer.lr, beta1=optimizer.momentum, nesterov=isinstance(optimizer, DiLoCo))
 
 
-def _slots_of(optimizer: Optimizer, own: _Settings) -> Dict[str, float]:
+def _slots_of(optimizer: Optimizer, own: _Settings) -> dict[str, float]:
     """Returns the prefixes of the state's tensors, with their first values."""
     if isinstance(optimizer, (Adam, AdamW, FedAdam)):
         second = own.eps * own.eps if isinstance(optimizer, FedAdam) else 0.0
@@ -119,7 +120,7 @@ def _slots_of(optimizer: Optimizer, own: _Settings) -> Dict[str, float]:
     return {MOMENTUM_PREFIX: 0.0} if own.beta1 else {}
 
 
-def _sgd(settings: _Settings, p: np.ndarray, g: np.ndarray, slots: List[np.ndarray]) -> _Result:
+def _sgd(settings: _Settings, p: np.ndarray, g: np.ndarray, slots: list[np.ndarray]) -> _Result:
     T = p.dtype.type
     d = g + T(settings.weight_decay) * p if settings.weight_decay else g
     update = d
@@ -133,7 +134,7 @@ def _adam(
     settings: _Settings,
     p: np.ndarray,
     g: np.ndarray,
-    slots: List[np.ndarray],
+    slots: list[np.ndarray],
     step: int,
     is_decoupled: bool,
 ) -> _Result:
@@ -148,7 +149,7 @@ def _adam(
 
 
 def _fedadam(
-    settings: _Settings, p: np.ndarray, delta: np.ndarray, slots: List[np.ndarray]
+    settings: _Settings, p: np.ndarray, delta: np.ndarray, slots: list[np.ndarray]
 ) -> _Result:
     T = p.dtype.type
     m, v = _moments(settings, delta, slots)
@@ -156,8 +157,8 @@ def _fedadam(
 
 
 def _moments(
-    settings: _Settings, g: np.ndarray, slots: List[np.ndarray]
-) -> Tuple[np.ndarray, np.ndarray]:
+    settings: _Settings, g: np.ndarray, slots: list[np.ndarray]
+) -> tuple[np.ndarray, np.ndarray]:
     T = g.dtype.type
     (m, v) = slots
     return T(settings.beta1) * m + T(1.0 - settings.beta1) * g, T(settings.beta2) * v + T(

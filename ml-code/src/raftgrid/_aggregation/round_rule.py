@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import copy
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Optional, Sequence, Tuple, get_args
+from typing import get_args
 
 import numpy as np
 
@@ -18,7 +19,7 @@ from .combinations import combine
 from .optimizer_step import server_step
 
 
-def scheduled(optimizer: Optimizer, schedule: Optional[Schedule], round: int) -> Optimizer:
+def scheduled(optimizer: Optimizer, schedule: Schedule | None, round: int) -> Optimizer:
     """Returns the optimizer with the learning rate of a round, which can be 0. Raises ValueError
     for FedAvg with a schedule, because its learning rate is always 1."""
     if schedule is None:
@@ -36,8 +37,8 @@ class RoundRule:
     `bits`, and TypeError for an optimizer of another library."""
 
     optimizer: Optimizer = field(default_factory=SGD)
-    schedule: Optional[Schedule] = None
-    combine: Optional[Combine] = None
+    schedule: Schedule | None = None
+    combine: Combine | None = None
     """None: the combination of the job, or the weighted mean without a cluster."""
     bits: int = 32
     """Of each float32 value in a gradient."""
@@ -72,17 +73,17 @@ class RoundRule:
             message.schedule.CopyFrom(self.schedule.to_proto())
         return message
 
-    def combine_message(self) -> Optional[ml_pb2.Combine]:
+    def combine_message(self) -> ml_pb2.Combine | None:
         """Returns the combination, or None if the script didn't choose one."""
         return None if self.combine is None else self.combine.to_proto()
 
     def next_model(
         self,
         model: bytes,
-        state: Optional[bytes],
-        contributions: Sequence[Tuple[float, bytes]],
+        state: bytes | None,
+        contributions: Sequence[tuple[float, bytes]],
         round: int,
-    ) -> Tuple[bytes, bytes]:
+    ) -> tuple[bytes, bytes]:
         """See `next_model` below."""
         rule = self.combine or Combine()
         return next_model(
@@ -99,14 +100,14 @@ class RoundRule:
 
 def next_model(
     model: bytes,
-    state: Optional[bytes],
-    contributions: Sequence[Tuple[float, bytes]],
+    state: bytes | None,
+    contributions: Sequence[tuple[float, bytes]],
     optimizer: Optimizer,
-    schedule: Optional[Schedule] = None,
+    schedule: Schedule | None = None,
     rule: Combine = Combine(),
     round: int = 0,
     update_bits: int = 0,
-) -> Tuple[bytes, bytes]:
+) -> tuple[bytes, bytes]:
     """Returns the files of the next model and optimizer state.
 
     model, state: files of this round. The state is None in round 0.

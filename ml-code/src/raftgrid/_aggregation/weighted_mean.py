@@ -14,7 +14,8 @@ from __future__ import annotations
 
 import json
 import math
-from typing import Any, Dict, Iterable, List, Sequence, Tuple
+from collections.abc import Iterable, Sequence
+from typing import Any
 
 import numpy as np
 
@@ -24,7 +25,7 @@ from .._tensors.tensor_file import Params
 ALGORITHM_ID = "raftgrid/weighted-mean-f64-shard-order/3"
 
 
-def weighted_mean(contributions: Iterable[Tuple[float, Params]]) -> Params:
+def weighted_mean(contributions: Iterable[tuple[float, Params]]) -> Params:
     """Returns the mean of gradients, which are given with their weights in the order of the shards.
     They have the same names, shapes and dtypes."""
     sums: Params = {}
@@ -51,13 +52,13 @@ def effective_weight(weight: float) -> float:
     return float(weight) or 1.0
 
 
-def mean_metrics(contributions: Sequence[Tuple[float, str]]) -> Dict[str, float]:
+def mean_metrics(contributions: Sequence[tuple[float, str]]) -> dict[str, float]:
     """Returns the weighted mean of each metric over the gradients that have it.
 
     contributions: weight and metrics of each gradient, in the order of the shards. The metrics are
         a JSON object. Values that aren't finite numbers are ignored.
     """
-    sums: Dict[str, List[float]] = {}
+    sums: dict[str, list[float]] = {}
     for weight, text in contributions:
         try:
             metrics: Any = json.loads(text) if len(text.encode()) <= METRICS_BYTES_MAX else None

@@ -8,9 +8,10 @@ import json
 import os
 import re
 import sys
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Dict, List, Optional, Sequence, Union
+from typing import Any
 
 from .._common.limits import ACCESS_FILE_BYTES_MAX
 from ..errors import RaftgridError
@@ -27,12 +28,12 @@ class Access:
     cluster: str = ""
     ca: str = field(default="", repr=False)
     """The authorities of the cluster, as PEM. Without them, connections are not encrypted."""
-    token: Optional[Token] = None
+    token: Token | None = None
     token_file: str = ""
     """Another program can keep a fresh JWT there. `token` is what the file contained at first."""
 
     @classmethod
-    def read(cls, path: Union[str, Path]) -> Access:
+    def read(cls, path: str | Path) -> Access:
         """Reads a file, or standard input if `path` is `-`. Raises RaftgridError."""
         try:
             return cls._parse(_read_text(path))
@@ -86,7 +87,7 @@ class Access:
         """Replaces the endpoints, unless none are given."""
         return replace(self, endpoints=endpoints or self.endpoints)
 
-    def token_for(self, endpoint: str) -> Optional[Token]:
+    def token_for(self, endpoint: str) -> Token | None:
         """Returns the current token, or None if it would cross a network without encryption."""
         if self.token is None or not (self.ca or _is_loopback(endpoint)):
             return None
@@ -98,9 +99,7 @@ class Access:
         return self.token
 
 
-def find_access(
-    path: str = "", endpoints: Optional[str] = None, default_endpoint: str = ""
-) -> Access:
+def find_access(path: str = "", endpoints: str | None = None, default_endpoint: str = "") -> Access:
     """Reads `path`, else the file that RAFTGRID_ACCESS names, else that of `gridctl login`.
 
     `endpoints`, else RAFTGRID_ENDPOINTS, replace those of the file. Raises ValueError if they are
@@ -121,14 +120,14 @@ def find_access(
     return Access(given or parse_endpoints(default_endpoint))
 
 
-def given_endpoints(option: Optional[str]) -> List[str]:
+def given_endpoints(option: str | None) -> list[str]:
     """Returns the endpoints of an option, else of RAFTGRID_ENDPOINTS, else none. Raises
     ValueError."""
     text = option if option is not None else os.environ.get("RAFTGRID_ENDPOINTS") or None
     return [] if text is None else parse_endpoints(text)
 
 
-def parse_endpoints(text: str) -> List[str]:
+def parse_endpoints(text: str) -> list[str]:
     """Splits a list of HOST:PORT, separated by commas. Raises ValueError."""
     endpoints = [part.strip() for part in text.split(",") if part.strip()]
     for endpoint in endpoints:
@@ -151,14 +150,14 @@ def _is_loopback(endpoint: str) -> bool:
         return False
 
 
-def _text(fields: Dict[str, Any], name: str) -> Optional[str]:
+def _text(fields: dict[str, Any], name: str) -> str | None:
     value = fields.get(name)
     if value is not None and not isinstance(value, str):
         raise ValueError(f"`{name}` must be a string")
     return value
 
 
-def _read_text(path: Union[str, Path]) -> Hidden:
+def _read_text(path: str | Path) -> Hidden:
     if path == "-":
         return Hidden(sys.stdin.read(ACCESS_FILE_BYTES_MAX))
     with open(path, encoding="utf-8-sig", errors="replace") as file:

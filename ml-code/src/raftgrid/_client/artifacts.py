@@ -6,7 +6,8 @@ Chunks are small, because the link may be slow and a replica waits only so long 
 from __future__ import annotations
 
 import io
-from typing import IO, Any, Dict, Iterator, List, Optional, Union
+from collections.abc import Iterator
+from typing import IO, Any
 
 import google_crc32c
 import grpc
@@ -33,7 +34,7 @@ class _Corrupt(Exception):
     """A chunk or a whole artifact isn't what was announced."""
 
 
-def put(client: Client, name: str, data: Union[bytes, File], kind: str, job_id: str = "") -> str:
+def put(client: Client, name: str, data: bytes | File, kind: str, job_id: str = "") -> str:
     """Stores an artifact, and returns its id when it is durable. The name can be empty.
     The state of a shard names the job with which it is deleted.
 
@@ -51,7 +52,7 @@ def put_version(client: Client, name: str, file: File, kind: str) -> int:
 def _put(
     client: Client, name: str, file: File, kind: str, **fields: Any
 ) -> artifact_pb2.PutArtifactResponse:
-    first: Dict[str, Any] = dict(
+    first: dict[str, Any] = dict(
         fields,
         name=name,
         kind=kind,
@@ -97,9 +98,9 @@ def digest_of(client: Client, artifact: str) -> bytes:
     return bytes(_stat(client, artifact).artifact.digest)
 
 
-def names(client: Client, prefix: str) -> List[str]:
+def names(client: Client, prefix: str) -> list[str]:
     """Returns the names that begin with `prefix`. It reads the list of all artifacts."""
-    found: List[str] = []
+    found: list[str] = []
     request = artifact_pb2.ListArtifactsRequest(limit=PAGE_ROWS_MAX)
     while True:
         page = client.call(_ARTIFACTS, "List", request)
@@ -128,7 +129,7 @@ def delete(client: Client, artifact: str) -> None:
             raise _failed("delete", artifact, error) from error
 
 
-def get(client: Client, artifact: str, expected: Digests = UNKNOWN) -> Optional[bytes]:
+def get(client: Client, artifact: str, expected: Digests = UNKNOWN) -> bytes | None:
     """Returns the bytes of an artifact, or None if it doesn't exist.
 
     artifact: an id, a name, or `JOB/model@latest`.
@@ -178,7 +179,7 @@ class _Download:
     def __init__(self, artifact: str, expected: Digests, target: IO[bytes]) -> None:
         self._artifact = artifact
         self._expected = expected
-        self._total_bytes: Optional[int] = None
+        self._total_bytes: int | None = None
         self._target = target
         self._received = 0
         self._verifier = Verifier()
@@ -196,7 +197,7 @@ class _Download:
         finally:
             stream.cancel()
 
-    def left_bytes(self) -> Optional[int]:
+    def left_bytes(self) -> int | None:
         """Returns how many bytes are missing, or None before the first chunk."""
         return None if self._total_bytes is None else self._total_bytes - self._received
 

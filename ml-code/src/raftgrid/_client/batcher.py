@@ -7,7 +7,8 @@ sends them all.
 from __future__ import annotations
 
 import threading
-from typing import Any, Callable, Dict, List, Optional
+from collections.abc import Callable
+from typing import Any
 
 from .._common.limits import BATCHED_REQUESTS_MAX, BATCHES_RUNNING_MAX
 
@@ -15,8 +16,8 @@ from .._common.limits import BATCHED_REQUESTS_MAX, BATCHES_RUNNING_MAX
 class _Call:
     def __init__(self, request: Any) -> None:
         self.request = request
-        self.response: Optional[Any] = None
-        self.batch: List[_Call] = []  # what its caller must send; the first is this call
+        self.response: Any | None = None
+        self.batch: list[_Call] = []  # what its caller must send; the first is this call
         self.turn = threading.Lock()  # free when the caller may continue
         self.turn.acquire()
 
@@ -27,13 +28,13 @@ class Batcher:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._running = 0
-        self._waiting: Dict[_Call, None] = {}  # in the order of arrival
+        self._waiting: dict[_Call, None] = {}  # in the order of arrival
 
     def call(
         self,
         request: Any,
         alone: Callable[[], Any],
-        together: Callable[[List[Any]], List[Any]],
+        together: Callable[[list[Any]], list[Any]],
         timeout_s: float,
     ) -> Any:
         """Returns the response to `request`. `together` sends a batch, and returns a response or
@@ -75,7 +76,7 @@ class Batcher:
         with self._lock:
             self._waiting.pop(call, None)
 
-    def _end(self, batch: List[_Call]) -> None:
+    def _end(self, batch: list[_Call]) -> None:
         """Starts the next batch, and wakes the callers of this one."""
         with self._lock:
             following = list(self._waiting)[:BATCHED_REQUESTS_MAX]

@@ -3,8 +3,6 @@ and may change."""
 
 from __future__ import annotations
 
-from typing import Optional
-
 import grpc
 
 from .._common.limits import RETRY_AFTER_MAX_S
@@ -16,7 +14,7 @@ _DETAILS = "grpc-status-details-bin"
 _ERROR_INFO = "type.googleapis.com/google.rpc.ErrorInfo"
 
 
-def _error_info(error: grpc.RpcError) -> Optional[types_pb2.ErrorInfo]:
+def _error_info(error: grpc.RpcError) -> types_pb2.ErrorInfo | None:
     metadata = getattr(error, "trailing_metadata", lambda: None)() or ()
     for key, value in metadata:
         if key != _DETAILS:

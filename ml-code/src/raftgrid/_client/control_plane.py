@@ -16,7 +16,8 @@ import random
 import re
 import threading
 import time
-from typing import Any, Callable, Dict, Iterator, List, Optional, Sequence, TypeVar, Union
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, TypeVar
 
 import grpc
 
@@ -171,17 +172,17 @@ class Client:
     waits: calls have no timeout, and wait until a replica answers.
     """
 
-    def __init__(self, access: Union[Access, Sequence[str]], waits: bool = False) -> None:
+    def __init__(self, access: Access | Sequence[str], waits: bool = False) -> None:
         self._access = access if isinstance(access, Access) else Access(access)
         self._endpoints = list(self._access.endpoints)
         self._waits = waits
         self._preferred = 0
-        self._cluster_id: Optional[str] = None  # the cluster that answered the last probes
-        self._readers: List[str] = []  # they take turns; the first one is next
+        self._cluster_id: str | None = None  # the cluster that answered the last probes
+        self._readers: list[str] = []  # they take turns; the first one is next
         self._probes_due = time.monotonic() + PROBE_INTERVAL_S  # infinite while probes run
         self._probe_key = _PROBE_KEY
-        self._channels: Dict[str, grpc.Channel] = {}
-        self._stubs: Dict[Any, Any] = {}
+        self._channels: dict[str, grpc.Channel] = {}
+        self._stubs: dict[Any, Any] = {}
         self._batchers = {field: Batcher() for field in _SESSION_FIELDS.values()}
         self._lock = threading.Lock()
 
@@ -276,8 +277,8 @@ class Client:
         )
 
     def _send_batch(
-        self, endpoint: str, field: str, requests: List[Any], timeout_s: float
-    ) -> List[Any]:
+        self, endpoint: str, field: str, requests: list[Any], timeout_s: float
+    ) -> list[Any]:
         batch = task_pb2.SessionBatch(calls=[{field: request} for request in requests])
         try:
             batches = list(self.stub(_TASKS, endpoint).Session(iter([batch]), timeout=timeout_s))
@@ -346,7 +347,7 @@ class Client:
         attempt: Callable[[str, float], T],
         timeout_s: float,
         attempt_s: float,
-        choose: Optional[Callable[[], str]] = None,
+        choose: Callable[[], str] | None = None,
     ) -> T:
         """Repeats `attempt`, which gets an endpoint and its timeout in seconds. The endpoint is
         that of `choose`, or else the preferred one."""
@@ -471,7 +472,7 @@ class Client:
         self._cluster_id = cluster_id if replicas else None
         self._probes_due = time.monotonic() + PROBE_INTERVAL_S
 
-    def _probe(self, address: str) -> Optional[cluster_pb2.StateResponse]:
+    def _probe(self, address: str) -> cluster_pb2.StateResponse | None:
         # A replica that is cut off or far behind reports its state, but fails this read.
         read = kv_pb2.GetRequest(key=self._probe_key, linearizable=True)
         try:
@@ -482,7 +483,7 @@ class Client:
         except grpc.RpcError:
             return None
 
-    def _new_members(self, address: str) -> List[str]:
+    def _new_members(self, address: str) -> list[str]:
         request = cluster_pb2.MembersRequest(consistency=types_pb2.LOCAL)
         try:
             members = self.stub(_CLUSTER, address).Members(request, timeout=PROBE_TIMEOUT_S).members

@@ -7,8 +7,9 @@ import math
 import mmap
 import os
 import tempfile
+from collections.abc import Iterable
 from pathlib import Path
-from typing import Any, Dict, Iterable, List, NamedTuple, Optional
+from typing import Any, NamedTuple
 
 from .._common.digests import Digests
 from .._tensors import adapter, tensor_file
@@ -24,11 +25,11 @@ _ADAPTER_CONFIG = "adapter_config.json"
 
 class _Tensor(NamedTuple):
     dtype: str
-    shape: List[int]
+    shape: list[int]
     data: memoryview
 
 
-def write(client: Client, job_id: str, folder: Path) -> List[str]:
+def write(client: Client, job_id: str, folder: Path) -> list[str]:
     """Returns the names of the files. Raises OSError, and RaftgridError if they would be
     incomplete."""
     for name in (_MODEL, _ADAPTER, _ADAPTER_CONFIG):
@@ -40,7 +41,7 @@ def write(client: Client, job_id: str, folder: Path) -> List[str]:
         raise RaftgridError(f"job {job_id} has no model yet; try: gridctl job describe {job_id}")
     tensors = _read(model)
     description = Description.of_model(model)
-    files: Dict[str, Iterable[tensor_file.Buffer]] = {}
+    files: dict[str, Iterable[tensor_file.Buffer]] = {}
     if description is None:
         files[_MODEL] = _pieces(tensors)
     else:
@@ -71,9 +72,7 @@ def write(client: Client, job_id: str, folder: Path) -> List[str]:
     return list(files)
 
 
-def _download(
-    client: Client, artifact: str, folder: Path, sha256: bytes = b""
-) -> Optional[mmap.mmap]:
+def _download(client: Client, artifact: str, folder: Path, sha256: bytes = b"") -> mmap.mmap | None:
     """Returns None if the artifact doesn't exist. It may be larger than the memory, so its file is
     on the disk of `folder`."""
     existing = next(each for each in (folder, *folder.absolute().parents) if each.is_dir())
@@ -83,7 +82,7 @@ def _download(
         return mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)
 
 
-def _read(data: tensor_file.Buffer) -> Dict[str, _Tensor]:
+def _read(data: tensor_file.Buffer) -> dict[str, _Tensor]:
     header, body = tensor_file.split(data)
     return {
         name: _Tensor(entry["dtype"], entry["shape"], body[slice(*entry["data_offsets"])])
@@ -92,13 +91,13 @@ def _read(data: tensor_file.Buffer) -> Dict[str, _Tensor]:
     }
 
 
-def _pieces(tensors: Dict[str, _Tensor]) -> List[tensor_file.Buffer]:
+def _pieces(tensors: dict[str, _Tensor]) -> list[tensor_file.Buffer]:
     # Wide elements come first, so that each tensor is aligned.
     names = sorted(
         tensors,
         key=lambda name: -(len(tensors[name].data) // max(math.prod(tensors[name].shape), 1)),
     )
-    header: Dict[str, Any] = {"__metadata__": {"format": "pt"}}  # Transformers looks for it
+    header: dict[str, Any] = {"__metadata__": {"format": "pt"}}  # Transformers looks for it
     end = 0
     for name in names:
         dtype, shape, data = tensors[name]

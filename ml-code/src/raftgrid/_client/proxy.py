@@ -5,14 +5,13 @@ from __future__ import annotations
 import ipaddress
 import os
 import socket
-from typing import Optional, Tuple
 from urllib.parse import urlsplit
 
 _VARIABLES = ("grpc_proxy", "https_proxy", "HTTPS_PROXY", "http_proxy", "HTTP_PROXY")
 _PROBE_TIMEOUT_S = 1.0
 
 
-def find(endpoint: str) -> Optional[str]:
+def find(endpoint: str) -> str | None:
     """Returns the URL of the proxy. `grpc_proxy` always counts. The others count only if this
     machine has no way of its own to the endpoint, because a proxy for the internet often can't
     reach a cluster next door."""
@@ -38,7 +37,7 @@ def _is_loopback(host: str) -> bool:
         return host == "localhost"
 
 
-def _has_route(address: Tuple[str, int]) -> bool:
+def _has_route(address: tuple[str, int]) -> bool:
     try:
         family, kind, _, _, resolved = socket.getaddrinfo(*address, type=socket.SOCK_DGRAM)[0]
         with socket.socket(family, kind) as probe:

@@ -5,7 +5,6 @@ same happens there, it goes only to those two for a while.
 """
 
 import time
-from typing import Dict, Optional
 
 import grpc
 
@@ -19,14 +18,14 @@ class Suspects:
     """The replicas that have vanished while they had one request."""
 
     def __init__(self) -> None:
-        self._since: Dict[str, float] = {}
+        self._since: dict[str, float] = {}
 
     def note(self, endpoint: str, error: grpc.RpcError) -> None:
         cause = error.details() or ""
         if any(words in cause for words in _BROKEN) and "failed to connect" not in cause:
             self._since.setdefault(endpoint, time.monotonic())
 
-    def required(self, attempt: int) -> Optional[str]:
+    def required(self, attempt: int) -> str | None:
         """Returns the endpoint that the attempt with this number must use, if it has no choice."""
         oldest = time.monotonic() - SUSPICION_S
         self._since = {endpoint: at for endpoint, at in self._since.items() if at > oldest}

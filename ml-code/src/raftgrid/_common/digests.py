@@ -7,7 +7,7 @@ have a BLAKE3.
 from __future__ import annotations
 
 import hashlib
-from typing import Any, List, NamedTuple, Optional, Tuple, Union
+from typing import Any, NamedTuple
 
 from blake3 import blake3
 
@@ -26,17 +26,17 @@ class Verifier:
     """Hashes a file in pieces, with only the functions that `expected` needs."""
 
     def __init__(self, *expected: Digests) -> None:
-        self._checks: List[Tuple[str, Any, bytes]] = []
+        self._checks: list[tuple[str, Any, bytes]] = []
         for digest in {each.sha256 for each in expected if each.sha256}:
             self._checks.append(("SHA-256", hashlib.sha256(), digest))
         for digest in {each.blake3 for each in expected if each.blake3}:
             self._checks.append(("BLAKE3", blake3(), digest))
 
-    def update(self, data: Union[bytes, bytearray]) -> None:
+    def update(self, data: bytes | bytearray) -> None:
         for _, hasher, _ in self._checks:
             hasher.update(data)
 
-    def mismatch(self) -> Optional[str]:
+    def mismatch(self) -> str | None:
         """Says which hash of the bytes so far isn't the expected one, or returns None."""
         for name, hasher, digest in self._checks:
             if hasher.digest() != digest:

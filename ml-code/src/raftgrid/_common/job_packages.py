@@ -6,8 +6,8 @@ In the environment of a job, its packages come before those of the worker's mach
 import contextlib
 import os
 import sys
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Iterator
 
 PROTOBUF_MIN = "6.31.1"
 """As in `pyproject.toml`. The generated messages refuse an older one."""

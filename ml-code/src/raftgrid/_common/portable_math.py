@@ -10,7 +10,6 @@ granted, provided that this notice is preserved.
 from __future__ import annotations
 
 import struct
-from typing import Tuple
 
 _PIO2_1 = float.fromhex("0x1.921fb544p+0")
 _PIO2_1T = float.fromhex("0x1.0b4611a626331p-34")
@@ -46,7 +45,7 @@ def _high_word(x: float) -> int:
     return struct.unpack(">Q", struct.pack(">d", x))[0] >> 32 & 0x7FFFFFFF
 
 
-def _remainder(x: float, high: int) -> Tuple[int, float, float]:
+def _remainder(x: float, high: int) -> tuple[int, float, float]:
     """Returns n = 1 or 2, and x - n * pi/2 as a sum of two floats."""
     if high & 0xFFFFF == 0x921FB:  # near pi/2 or pi, the difference needs more precision
         return _remainder_near(x, high)
@@ -56,7 +55,7 @@ def _remainder(x: float, high: int) -> Tuple[int, float, float]:
     return n, y0, (z - y0) - n * _PIO2_1T
 
 
-def _remainder_near(x: float, high: int) -> Tuple[int, float, float]:
+def _remainder_near(x: float, high: int) -> tuple[int, float, float]:
     n = x * _INV_PIO2 + _TO_INT - _TO_INT
     r = x - n * _PIO2_1
     w = n * _PIO2_1T

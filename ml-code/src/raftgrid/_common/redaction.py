@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-from typing import Iterable, Optional, Tuple
+from collections.abc import Iterable
 
 _MASK = "***"
 _DISTINCT_BYTES_MIN = 8
@@ -32,7 +32,7 @@ class Redaction:
             text = text.replace(form, _MASK)
         return text
 
-    def stream_text(self, text: str) -> Tuple[str, str]:
+    def stream_text(self, text: str) -> tuple[str, str]:
         """Like `text`, for a part of a stream. Also returns the end of the part that may be the
         start of a value. Put that before the next part."""
         text = self.text(text)
@@ -40,7 +40,7 @@ class Redaction:
         cut = len(text) - max((len(start) for start in starts if text.endswith(start)), default=0)
         return text[:cut], text[cut:]
 
-    def pickle(self, data: bytes) -> Optional[bytes]:
+    def pickle(self, data: bytes) -> bytes | None:
         """Overwrites the values, and keeps their lengths. Returns None if it finds one that is too
         short to tell it from the pickle's other bytes."""
         for form in map(str.encode, self._name_of):
@@ -49,7 +49,7 @@ class Redaction:
             data = data.replace(form, b"*" * len(form))
         return data
 
-    def find(self, data: bytes) -> Optional[str]:
+    def find(self, data: bytes) -> str | None:
         """Returns the name of a secret of at least 8 bytes that the data contain."""
         for form, name in self._name_of.items():
             if len(form.encode()) >= _DISTINCT_BYTES_MIN and form.encode() in data:

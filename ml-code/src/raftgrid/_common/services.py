@@ -3,9 +3,10 @@
 Generated stubs would do the same with thousands of lines.
 """
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from types import ModuleType, SimpleNamespace
-from typing import Any, Iterator, Tuple
+from typing import Any
 
 import grpc
 from google.protobuf.message_factory import GetMessageClass
@@ -22,7 +23,7 @@ class Service:
     def full_name(self) -> str:
         return self.module.DESCRIPTOR.services_by_name[self.name].full_name
 
-    def methods(self) -> Iterator[Tuple[str, str, Any, Any]]:
+    def methods(self) -> Iterator[tuple[str, str, Any, Any]]:
         """Yields each method's name, kind (such as `unary_stream`), request class and response
         class."""
         for method in self.module.DESCRIPTOR.services_by_name[self.name].methods:

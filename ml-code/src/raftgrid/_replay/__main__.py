@@ -12,7 +12,7 @@ import sys
 import tarfile
 import tempfile
 from pathlib import Path
-from typing import Any, Dict
+from typing import Any
 
 import grpc
 
@@ -65,7 +65,7 @@ def _parse_options() -> argparse.Namespace:
     return parser.parse_args()
 
 
-def _replay(options: argparse.Namespace, private: Path) -> Dict[str, Any]:
+def _replay(options: argparse.Namespace, private: Path) -> dict[str, Any]:
     """private: an empty folder that only this user can read."""
     access = private / "access.json"
     access.write_text(os.environ.pop("RAFTGRID_REPLAY_ACCESS"))

@@ -8,7 +8,7 @@ import struct
 import tarfile
 import tempfile
 from pathlib import Path
-from typing import Any, Dict, List
+from typing import Any
 
 from .._client import artifacts
 from .._client.control_plane import Client
@@ -38,9 +38,9 @@ class History:
         self.job: job_pb2.Job = found.job
         self._pinned = {it.key: it.value for task in found.tasks for it in task.pinned_inputs}
         self._check_job()
-        self.program: Dict[str, Any] = json.loads(self.job.spec.task_data)
+        self.program: dict[str, Any] = json.loads(self.job.spec.task_data)
         """The script, with its arguments, config and inputs."""
-        self.ledger: Dict[int, job_pb2.LedgerRound] = {}
+        self.ledger: dict[int, job_pb2.LedgerRound] = {}
         self._read_ledger(round)
         request = job_pb2.JobReplayRequest(job_id=name, round=round, shard=shard)
         self.kept: job_pb2.JobReplayResponse = client.call(_JOBS, "Replay", request)
@@ -121,7 +121,7 @@ class History:
             outputs=(*spec.task.outputs, *spec.task.optional_outputs),
         )
 
-    def steps(self) -> List[StepInfo]:
+    def steps(self) -> list[StepInfo]:
         train = self.job.spec.train
         first, *others = (
             StepInfo(

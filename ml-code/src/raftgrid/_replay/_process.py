@@ -11,16 +11,17 @@ import os
 import signal
 import subprocess
 import sys
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any, Dict, List, Mapping, Sequence
+from typing import Any
 
 from .._trainer.fingerprint import SWITCHES, THREAD_VARIABLES, usable_cores
 from ._history import History
 
-Variables = Dict[str, str]
+Variables = dict[str, str]
 
 
-def parse_fingerprint(text: bytes) -> Dict[str, Any]:
+def parse_fingerprint(text: bytes) -> dict[str, Any]:
     """A trainer of another kind may have sent any bytes."""
     try:
         found = json.loads(text)
@@ -29,7 +30,7 @@ def parse_fingerprint(text: bytes) -> Dict[str, Any]:
     return found if isinstance(found, dict) else {}
 
 
-def command(history: History, script: Path, arguments: Sequence[str]) -> List[str]:
+def command(history: History, script: Path, arguments: Sequence[str]) -> list[str]:
     processes = history.job.spec.train.processes
     torchrun = [
         *("-m", "torch.distributed.run", "--nnodes=1", f"--nproc-per-node={processes}"),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import Any, Dict, List, Optional
+from typing import Any
 
 import numpy as np
 
@@ -15,7 +15,7 @@ _COPIED = ("bundle", "switches", "threads")
 """Keys of the fingerprint that a replay takes from the step."""
 
 
-def compare(history: History, result: Result) -> Dict[str, Any]:
+def compare(history: History, result: Result) -> dict[str, Any]:
     """Returns what `-o json` prints."""
     rounds = [step.round for step in history.kept.steps]
     differing = [
@@ -44,7 +44,7 @@ def compare(history: History, result: Result) -> Dict[str, Any]:
     }
 
 
-def lines(verdict: Dict[str, Any]) -> List[str]:
+def lines(verdict: dict[str, Any]) -> list[str]:
     step = f"round {verdict['round']} of shard {verdict['shard']}"
     losses = [] if verdict["loss"] is None else [f"loss {verdict['loss']}"]
     if verdict["equal"]:
@@ -60,7 +60,7 @@ def lines(verdict: Dict[str, Any]) -> List[str]:
     return [*found, f"{step} DIFFERS from the ledger: {digests}"]
 
 
-def _distance(own: bytes, accepted: bytes) -> Optional[float]:
+def _distance(own: bytes, accepted: bytes) -> float | None:
     """Returns None if a sketch is missing."""
     if not own or len(own) != len(accepted):
         return None
@@ -69,7 +69,7 @@ def _distance(own: bytes, accepted: bytes) -> Optional[float]:
     return float(np.linalg.norm(first - second) / length) if 0 < length < np.inf else None
 
 
-def _differences(own: bytes, accepted: bytes) -> List[str]:
+def _differences(own: bytes, accepted: bytes) -> list[str]:
     here = parse_fingerprint(own)
     there = parse_fingerprint(accepted)
     return [

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import ast
 import sys
-from functools import lru_cache
+from collections.abc import Iterable, Iterator
+from functools import cache
 from pathlib import Path
-from typing import Iterable, Iterator, List, Tuple
 
 from ..errors import ScriptRefused
 from . import hooks, lost_variables, own_resume, schedulers, syntax
@@ -39,7 +39,7 @@ def check_hooks(objects: Iterable[object]) -> None:
                 raise _refusal(path.name, found)
 
 
-def _classes_of(instance: object, path: Path, tree: ast.Module) -> List[ast.ClassDef]:
+def _classes_of(instance: object, path: Path, tree: ast.Module) -> list[ast.ClassDef]:
     """Returns the classes of an object that this file defines, the bases first."""
     defined = {it.name: it for it in ast.walk(tree) if isinstance(it, ast.ClassDef)}
     return [
@@ -75,7 +75,7 @@ def check_has_no_scheduler(is_optimizer_marked: bool) -> None:
             )
 
 
-@lru_cache(maxsize=None)
+@cache
 def check_loads_are_kept() -> None:
     """Call it if `step.load` got a tree that it can't overwrite."""
     for name, tree in _files():
@@ -95,20 +95,20 @@ def _check_loads(file: str, loop: ast.For) -> None:
         )
 
 
-def _files() -> Iterator[Tuple[str, ast.Module]]:
+def _files() -> Iterator[tuple[str, ast.Module]]:
     """Yields those with a loop of ours."""
     for path, source in _sources():
         if any(f".{method}(".encode() in source for method in syntax.LOOPS):
             yield path.name, ast.parse(source)
 
 
-def _classes() -> List[ast.ClassDef]:
+def _classes() -> list[ast.ClassDef]:
     """A helper for early stopping often has a file of its own."""
     trees = [ast.parse(source) for _, source in _sources() if b"class " in source]
     return [it for tree in trees for it in tree.body if isinstance(it, ast.ClassDef)]
 
 
-def _sources() -> Iterator[Tuple[Path, bytes]]:
+def _sources() -> Iterator[tuple[Path, bytes]]:
     """Yields the script, and the modules that it has imported from its folder."""
     script = getattr(sys.modules["__main__"], "__file__", None)
     if script is None:

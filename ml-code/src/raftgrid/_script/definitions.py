@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ast
 from collections import Counter
-from typing import Dict, Iterable, Optional, Set
+from collections.abc import Iterable
 
 from . import syntax
 
@@ -24,13 +24,13 @@ class Definitions:
         self.all_functions = functions
         self._functions = {it.name: it for it in functions if it not in methods}
         self._methods = {f"self.{it.name}": it for it in functions if it in methods}
-        self.restored: Set[str] = set()
+        self.restored: set[str] = set()
         """Variables that a new process gets back, or makes again when it needs them."""
-        self.shared_with_state: Set[str] = set()
+        self.shared_with_state: set[str] = set()
         """`run.state` has the same objects, so a restore fills them."""
-        self._loops: Dict[str, ast.expr] = {}
+        self._loops: dict[str, ast.expr] = {}
         """Variables such as a progress bar around `run.batches`."""
-        self._has_loop: Dict[ast.AST, bool] = {}
+        self._has_loop: dict[ast.AST, bool] = {}
         self._keys = Counter(key for it in nodes if (key := _key(it)))
         self._ordered = {name for it in nodes if _is_ordering(it) for name in syntax.paths(it)}
         for node in nodes:
@@ -66,11 +66,11 @@ class Definitions:
         if syntax.calls(value, *syntax.LOOPS) and (name := syntax.path(target)):
             self._loops[name] = value
 
-    def function(self, call: ast.Call) -> Optional[ast.FunctionDef]:
+    def function(self, call: ast.Call) -> ast.FunctionDef | None:
         callee = syntax.callee(call)
         return self._functions.get(callee) or self._methods.get(callee)
 
-    def loop_method(self, loop: ast.stmt) -> Optional[str]:
+    def loop_method(self, loop: ast.stmt) -> str | None:
         """Returns the method of `syntax.LOOPS` that a loop iterates over."""
         if not isinstance(loop, ast.For):
             return None
@@ -89,7 +89,7 @@ class Definitions:
         return self._has_loop[node]
 
 
-def _cache(test: ast.expr) -> Optional[str]:
+def _cache(test: ast.expr) -> str | None:
     """Returns the variable of `if x is None`, or of `if key not in x`."""
     if not isinstance(test, ast.Compare):
         return None
@@ -98,7 +98,7 @@ def _cache(test: ast.expr) -> Optional[str]:
     return syntax.path(test.left) if isinstance(test.ops[0], ast.Is) else None
 
 
-def _key(node: ast.AST) -> Optional[str]:
+def _key(node: ast.AST) -> str | None:
     """Returns a word that may name an item of a state."""
     if isinstance(node, ast.keyword):
         return node.arg
@@ -112,7 +112,7 @@ def _is_ordering(node: ast.AST) -> bool:
     return not any(isinstance(it, ast.Call) for it in ast.walk(node))
 
 
-def _stored_in(statements: list[ast.stmt]) -> Set[Optional[str]]:
+def _stored_in(statements: list[ast.stmt]) -> set[str | None]:
     return {syntax.path(it) for each in statements for it in ast.walk(each) if _is_stored(it)}
 
 
@@ -127,7 +127,7 @@ def _is_stored(node: ast.AST) -> bool:
     return isinstance(getattr(node, "ctx", None), ast.Store)
 
 
-def local_names(function: ast.FunctionDef) -> Set[str]:
+def local_names(function: ast.FunctionDef) -> set[str]:
     nodes = list(ast.walk(function))
     stored = {it.id for it in nodes if isinstance(it, ast.Name) and _is_stored(it)}
     parameters = {it.arg for it in nodes if isinstance(it, ast.arg)}

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import ast
 import re
-from typing import List, NamedTuple, Sequence
+from collections.abc import Sequence
+from typing import NamedTuple
 
 from . import syntax
 
@@ -24,12 +25,12 @@ _ALL_ATTRIBUTES = re.compile(r"__dict__|vars\(|getattr\(")
 class Hooks(NamedTuple):
     """The methods of one object, by when its framework calls them."""
 
-    defaults: List[ast.Assign]
+    defaults: list[ast.Assign]
     """The attributes of its classes, as assignments to `self`."""
-    first: List[ast.FunctionDef]
-    repeated: List[ast.FunctionDef]
-    last: List[ast.FunctionDef]
-    saved: List[str]
+    first: list[ast.FunctionDef]
+    repeated: list[ast.FunctionDef]
+    last: list[ast.FunctionDef]
+    saved: list[str]
     """The attributes that it puts into the framework's checkpoint."""
 
 
@@ -59,7 +60,7 @@ def _on_self(statement: ast.stmt) -> ast.Assign:
     return ast.Assign([target], ast.Constant(None), lineno=statement.lineno)
 
 
-def _saved_by(method: ast.FunctionDef) -> List[str]:
+def _saved_by(method: ast.FunctionDef) -> list[str]:
     if _ALL_ATTRIBUTES.search(ast.unparse(method)):
         return ["self"]
     return [name for name in syntax.paths(method) if name.startswith("self.")]

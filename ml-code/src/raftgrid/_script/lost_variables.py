@@ -9,7 +9,8 @@ of a file, a learning rate or the end of the loop. What it can't follow counts a
 from __future__ import annotations
 
 import ast
-from typing import Iterable, List, NamedTuple, Optional, Set
+from collections.abc import Iterable
+from typing import NamedTuple
 
 from .._common.limits import SOURCE_STEPS_MAX
 from . import effects, syntax
@@ -28,7 +29,7 @@ class Finding(NamedTuple):
     """Of the code that depends on it."""
 
 
-def find(tree: ast.Module, imported: Iterable[ast.ClassDef] = ()) -> Optional[Finding]:
+def find(tree: ast.Module, imported: Iterable[ast.ClassDef] = ()) -> Finding | None:
     definitions = Definitions(tree, imported)
     walk = _Walk(definitions)
     walk.run(tree.body)
@@ -41,7 +42,7 @@ def find(tree: ast.Module, imported: Iterable[ast.ClassDef] = ()) -> Optional[Fi
 
 def find_in_hooks(
     tree: ast.Module, hooks: Hooks, imported: Iterable[ast.ClassDef] = ()
-) -> Optional[Finding]:
+) -> Finding | None:
     """tree: the file with the hooks, for its global variables and its functions."""
     definitions = Definitions(tree, imported)
     definitions.restored.update(hooks.saved)
@@ -53,21 +54,21 @@ def find_in_hooks(
 
 class _Condition(NamedTuple):
     test: ast.expr
-    lost: Optional[Lost]
+    lost: Lost | None
 
 
 class _Walk:
     """Runs statements in their order. An expression gives the lost variable that it uses."""
 
     def __init__(self, definitions: Definitions) -> None:
-        self.finding: Optional[Finding] = None
-        self.called: Set[ast.FunctionDef] = set()
+        self.finding: Finding | None = None
+        self.called: set[ast.FunctionDef] = set()
         self._definitions = definitions
         self._variables = Variables(definitions)
-        self._conditions: List[_Condition] = []
-        self._loops: List[bool] = []
+        self._conditions: list[_Condition] = []
+        self._loops: list[bool] = []
         """Of the current function: whether each one trains."""
-        self._returned: Optional[Lost] = None
+        self._returned: Lost | None = None
         self._is_failing = False
         self._steps = 0
 
@@ -121,7 +122,7 @@ class _Walk:
         for target in node.targets if isinstance(node, ast.Assign) else [node.target]:
             self._assign(target, lost, node.value)
 
-    def _assign(self, target: ast.expr, lost: Optional[Lost], value: Optional[ast.expr]) -> None:
+    def _assign(self, target: ast.expr, lost: Lost | None, value: ast.expr | None) -> None:
         lost = lost or self._controlling()
         name = syntax.path(target)
         if isinstance(target, (ast.Tuple, ast.List)):
@@ -132,7 +133,7 @@ class _Walk:
         elif name is not None:
             if effects.steers_training(name):
                 self._decide(target, lost)
-            tests: List[ast.expr] = [it.test for it in self._conditions]
+            tests: list[ast.expr] = [it.test for it in self._conditions]
             if isinstance(value, ast.Call) and syntax.callee(value) in ("max", "min"):
                 tests.append(value)
             decides_itself = any(name in syntax.paths(it) for it in tests)
@@ -140,7 +141,7 @@ class _Walk:
         elif isinstance(target, ast.Subscript) and (container := syntax.path(target.value)):
             self._variables.change(container, lost)
 
-    def _kind(self, value: Optional[ast.expr]) -> Optional[str]:
+    def _kind(self, value: ast.expr | None) -> str | None:
         """Names the type of a new container, or of an object of the script's own classes."""
         if isinstance(value, ast.Call):
             name = syntax.last_name(value)
@@ -171,7 +172,7 @@ class _Walk:
         self._loops.pop()
         self.run(node.orelse)
 
-    def _iteration(self, node: ast.For | ast.While, method: Optional[str]) -> None:
+    def _iteration(self, node: ast.For | ast.While, method: str | None) -> None:
         if isinstance(node, ast.While):
             lost = self._value(node.test)
             self._decide(node, lost if self._loops[-1] else None)
@@ -182,21 +183,21 @@ class _Walk:
                 self._variables.bind(index, node.lineno, Lost(index, node.lineno, cure))
         self.run(node.body)
 
-    def _leave(self, node: ast.stmt, left_loops: List[bool]) -> None:
+    def _leave(self, node: ast.stmt, left_loops: list[bool]) -> None:
         # An option such as `--dry-run` ends the loop only in a trial.
         test = self._conditions[-1].test if self._conditions else None
         is_option = isinstance(test, ast.Attribute) and not self._value(test)
         if any(left_loops) and not is_option:
             self._decide(node, self._controlling())
 
-    def _controlling(self) -> Optional[Lost]:
+    def _controlling(self) -> Lost | None:
         return next((each.lost for each in self._conditions if each.lost), None)
 
-    def _decide(self, node: ast.stmt | ast.expr, lost: Optional[Lost]) -> None:
+    def _decide(self, node: ast.stmt | ast.expr, lost: Lost | None) -> None:
         if lost is not None and self.finding is None and not self._is_failing:
             self.finding = Finding(lost, node.lineno)
 
-    def _value(self, node: ast.AST) -> Optional[Lost]:
+    def _value(self, node: ast.AST) -> Lost | None:
         if name := syntax.path(node):
             return self._variables.read(name)
         if isinstance(node, ast.Call):
@@ -204,7 +205,7 @@ class _Walk:
         found = [self._value(child) for child in ast.iter_child_nodes(node)]
         return next(filter(None, found), None)
 
-    def _result(self, node: ast.Call) -> Optional[Lost]:
+    def _result(self, node: ast.Call) -> Lost | None:
         positional = [self._value(each) for each in node.args]
         named = {each.arg or "": self._value(each.value) for each in node.keywords}
         if function := self._definitions.function(node):
@@ -217,7 +218,7 @@ class _Walk:
             self._decide(node, given or owner)
         return next(filter(None, [*positional, *named.values(), owner]), None)
 
-    def _note_change(self, node: ast.Call, given: Optional[Lost]) -> None:
+    def _note_change(self, node: ast.Call, given: Lost | None) -> None:
         name, method, definition = self._receiver(node)
         if method in ("clear", "reset"):
             self._variables.empty(name)
@@ -232,7 +233,7 @@ class _Walk:
         calls = [it for it in ast.walk(definition) if isinstance(it, ast.Call)]
         return any(map(effects.decides_result, calls))
 
-    def _receiver(self, node: ast.Call) -> tuple[str, str, Optional[ast.ClassDef]]:
+    def _receiver(self, node: ast.Call) -> tuple[str, str, ast.ClassDef | None]:
         """Returns the object of a call, the method, and the class if the file has it."""
         callee = syntax.callee(node)
         name, _, method = callee.rpartition(".")
@@ -241,7 +242,7 @@ class _Walk:
             method = "__call__"
         return name, method, self._definitions.classes.get(self._variables.kind(name) or "")
 
-    def call(self, function: ast.FunctionDef, given: dict[str, Optional[Lost]]) -> Optional[Lost]:
+    def call(self, function: ast.FunctionDef, given: dict[str, Lost | None]) -> Lost | None:
         if self._variables.is_in(function):
             return None
         self.called.add(function)
@@ -259,14 +260,14 @@ class _Walk:
         return returned
 
 
-def _index(loop: ast.For) -> Optional[str]:
+def _index(loop: ast.For) -> str | None:
     """Returns `i` of `for i, batch in enumerate(...)`."""
     counts = isinstance(loop.iter, ast.Call) and syntax.callee(loop.iter) == "enumerate"
     target = loop.target
     return syntax.path(target.elts[0]) if counts and isinstance(target, ast.Tuple) else None
 
 
-def _counters(loop: ast.For | ast.While) -> List[str]:
+def _counters(loop: ast.For | ast.While) -> list[str]:
     """A new process runs all iterations of a plain loop, so it counts them again."""
     steps = [it for it in loop.body if isinstance(it, ast.AugAssign)]
     return [ast.unparse(it.target) for it in steps if isinstance(it.value, ast.Constant)]

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import ast
-from typing import Iterator, Optional
+from collections.abc import Iterator
 
 from . import syntax
 
 _READERS = ("load", "loads", "read", "read_text")
 
 
-def find(tree: ast.Module) -> Optional[ast.For]:
+def find(tree: ast.Module) -> ast.For | None:
     for loop in ast.walk(tree):
         if not isinstance(loop, ast.For) or not syntax.calls(loop, "batches"):
             continue
@@ -20,7 +20,7 @@ def find(tree: ast.Module) -> Optional[ast.For]:
     return None
 
 
-def _start(items: ast.expr) -> Optional[ast.expr]:
+def _start(items: ast.expr) -> ast.expr | None:
     is_range = isinstance(items, ast.Call) and syntax.callee(items) == "range"
     return items.args[0] if is_range and isinstance(items, ast.Call) and items.args[1:] else None
 

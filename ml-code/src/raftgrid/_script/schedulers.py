@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import ast
 import re
-from typing import Optional
 
 from . import syntax
 
@@ -19,7 +18,7 @@ _WITH_STATE = re.compile(
 )
 
 
-def find(tree: ast.Module) -> Optional[ast.Call]:
+def find(tree: ast.Module) -> ast.Call | None:
     """Returns the call that makes it."""
     calls = [it for it in ast.walk(tree) if isinstance(it, ast.Call)]
     loads = [it for it in calls if syntax.last_name(it) == "load_state_dict"]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import ast
-from typing import Iterator, Optional
+from collections.abc import Iterator
 
 LOOPS = ("batches", "epochs", "rounds")
 """After a crash, a loop over one of these methods begins in the middle."""
@@ -27,7 +27,7 @@ def calls(node: ast.AST, *methods: str) -> bool:
     )
 
 
-def path(node: ast.AST) -> Optional[str]:
+def path(node: ast.AST) -> str | None:
     """Names a variable, or a part of one: `stats["best"]` is "stats.best"."""
     if isinstance(node, ast.Name):
         return node.id

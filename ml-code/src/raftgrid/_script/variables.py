@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import ast
 import contextlib
-from typing import Container, Dict, Iterator, List, NamedTuple, Optional, Set, Tuple
+from collections.abc import Container, Iterator
+from typing import NamedTuple
 
 from . import syntax
 from .definitions import Definitions, local_names
@@ -12,7 +13,7 @@ from .definitions import Definitions, local_names
 HOOKS = "hooks"
 """Stands for the method of a loop that a framework runs."""
 
-_Key = Tuple[Optional[ast.FunctionDef], str]
+_Key = tuple[ast.FunctionDef | None, str]
 """The function that has a variable, and its path."""
 
 
@@ -26,7 +27,7 @@ class Lost(NamedTuple):
 
 class _Binding(NamedTuple):
     line: int
-    kind: Optional[str]
+    kind: str | None
     """The type of a container, or of an object of the file's own classes."""
 
 
@@ -39,12 +40,12 @@ class _Write(NamedTuple):
 
 class Variables:
     def __init__(self, definitions: Definitions) -> None:
-        self.lost: Dict[_Key, Lost] = {}
+        self.lost: dict[_Key, Lost] = {}
         """For each variable, the lost one that its value depends on."""
         self._definitions = definitions
-        self._bindings: Dict[_Key, _Binding] = {}
-        self._scopes: List[Tuple[ast.FunctionDef, Set[str]]] = []
-        self._writes: List[_Write] = []
+        self._bindings: dict[_Key, _Binding] = {}
+        self._scopes: list[tuple[ast.FunctionDef, set[str]]] = []
+        self._writes: list[_Write] = []
 
     def is_in(self, function: ast.FunctionDef) -> bool:
         return any(each is function for each, _ in self._scopes)
@@ -65,11 +66,11 @@ class Variables:
                 return function, name
         return None, name
 
-    def kind(self, name: str) -> Optional[str]:
+    def kind(self, name: str) -> str | None:
         binding = self._bindings.get(self._key(name))
         return binding.kind if binding else None
 
-    def read(self, name: str) -> Optional[Lost]:
+    def read(self, name: str) -> Lost | None:
         scope, _ = self._key(name)
         for (other_scope, other), lost in self.lost.items():
             overlaps = syntax.is_within(name, other) or syntax.is_within(other, name)
@@ -81,8 +82,8 @@ class Variables:
         self,
         name: str,
         line: int,
-        lost: Optional[Lost],
-        kind: Optional[str] = None,
+        lost: Lost | None,
+        kind: str | None = None,
         decides_itself: bool = False,
     ) -> None:
         key = self._key(name)
@@ -98,7 +99,7 @@ class Variables:
         for key in inner:
             del self.lost[key]
 
-    def change(self, name: str, lost: Optional[Lost]) -> None:
+    def change(self, name: str, lost: Lost | None) -> None:
         """Adds something to a container."""
         key = self._key(name)
         self._writes.append(_Write(key, True, False))
@@ -106,7 +107,7 @@ class Variables:
             self.lost.setdefault(key, lost)
 
     @contextlib.contextmanager
-    def finding_carried(self, method: Optional[str], exempt: Container[str]) -> Iterator[None]:
+    def finding_carried(self, method: str | None, exempt: Container[str]) -> Iterator[None]:
         """Watches one iteration. The earlier variables that it changes are then lost.
 
         method: that of the loop, or None for a plain loop around one of ours.
@@ -125,7 +126,7 @@ class Variables:
             if counts and name not in exempt and (binding := self._earlier_binding(write)):
                 self.lost.setdefault(write.key, Lost(name, binding.line, _cure(name, method)))
 
-    def _earlier_binding(self, write: _Write) -> Optional[_Binding]:
+    def _earlier_binding(self, write: _Write) -> _Binding | None:
         """Returns None also if a new process gets the value back."""
         scope, name = write.key
         definitions = self._definitions
@@ -142,7 +143,7 @@ class Variables:
         return container if container and container.kind and not is_own_class else None
 
 
-def _cure(name: str, method: Optional[str]) -> str:
+def _cure(name: str, method: str | None) -> str:
     if method == "rounds":
         return "pass it to step.push as `state`, and take it from step.state"
     return f'keep it in run.state, as run.state["{name.rpartition(".")[2]}"]'

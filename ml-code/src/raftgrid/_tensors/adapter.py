@@ -6,7 +6,8 @@ import json
 import logging
 import os
 import sys
-from typing import Any, Dict, List, Mapping, Optional, Tuple
+from collections.abc import Mapping
+from typing import Any
 
 _log = logging.getLogger("raftgrid")
 _WITHOUT_EFFECT = {"base_model_name_or_path", "peft_version", "revision"}
@@ -24,9 +25,7 @@ def find(module: Any) -> Any:
     )
 
 
-def describe(
-    module: Any, trained: Mapping[str, Any]
-) -> Tuple[Optional[str], Optional[Dict[str, Any]]]:
+def describe(module: Any, trained: Mapping[str, Any]) -> tuple[str | None, dict[str, Any] | None]:
     """Returns the name and config of the module's adapter, if `saved_name` makes an adapter's file
     of the model. Otherwise both are None.
 
@@ -54,7 +53,7 @@ def describe(
     return None, None
 
 
-def resized_embeddings(module: Any) -> List[Any]:
+def resized_embeddings(module: Any) -> list[Any]:
     """Returns the embedding layers of a PEFT model if the script has resized them. The files of the
     base lack the new rows, so the adapter must have them."""
     model = find(module)
@@ -89,7 +88,7 @@ def saved_name(name: str, adapter_name: str) -> str:
     return ".".join(words[:-2] + [word for word in words[-2:] if word != adapter_name])
 
 
-def difference(one: Mapping[str, Any], other: Mapping[str, Any]) -> Optional[str]:
+def difference(one: Mapping[str, Any], other: Mapping[str, Any]) -> str | None:
     """Returns a setting that differs between two configs. Newer versions of PEFT have more."""
     return min(
         (key for key in (one.keys() & other.keys()) - _WITHOUT_EFFECT if one[key] != other[key]),
@@ -97,7 +96,7 @@ def difference(one: Mapping[str, Any], other: Mapping[str, Any]) -> Optional[str
     )
 
 
-def _portable(config: Dict[str, Any]) -> Dict[str, Any]:
+def _portable(config: dict[str, Any]) -> dict[str, Any]:
     """Returns adapter_config.json without what depends on the process: paths, and the order of
     sets."""
     base = config.get("base_model_name_or_path")

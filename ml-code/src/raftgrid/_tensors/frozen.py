@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import json
 import math
-from typing import Any, Container, Dict, Iterator, List, NamedTuple, Optional, Set, Tuple
+from collections.abc import Container, Iterator
+from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from .._common.limits import FROZEN_COPY_BYTES_MAX, FROZEN_SAMPLES
@@ -16,7 +17,7 @@ from ..errors import ScriptRefused, TensorFileError
 from . import adapter, gpu_copies, tensor_file, torch_module
 from .nested_values import DTYPES
 
-Tensors = Dict[str, Any]
+Tensors = dict[str, Any]
 """Tensors of torch, by their names in a model."""
 
 _DTYPES = {**DTYPES, "float8_e4m3fn": "F8_E4M3", "float8_e5m2": "F8_E5M2", "complex64": "C64"}
@@ -28,8 +29,8 @@ class Description(NamedTuple):
 
     frozen: str
     """SHA-256 of the file of the frozen tensors, in hexadecimal digits."""
-    adapter_name: Optional[str] = None
-    adapter_config: Optional[Dict[str, Any]] = None
+    adapter_name: str | None = None
+    adapter_config: dict[str, Any] | None = None
     """Only if the model is an adapter of PEFT."""
 
     def to_json(self) -> str:
@@ -37,7 +38,7 @@ class Description(NamedTuple):
         return json.dumps(fields, sort_keys=True, separators=(",", ":"))
 
     @classmethod
-    def of_model(cls, data: tensor_file.Buffer) -> Optional["Description"]:
+    def of_model(cls, data: tensor_file.Buffer) -> Description | None:
         """Returns None for a model without frozen tensors. Raises TensorFileError."""
         text = tensor_file.description(data)
         if not text:
@@ -54,7 +55,7 @@ class Description(NamedTuple):
         checkpoint of the first trainer, so the cluster deletes it with the job."""
         return f"{job_id}/trainer-0/frozen/{self.frozen[:32]}"
 
-    def check_equals(self, own: Optional["Description"]) -> None:
+    def check_equals(self, own: Description | None) -> None:
         """Raises ScriptRefused unless this description of a job's model fits that of the script."""
         if own is None or own.frozen != self.frozen:
             raise ScriptRefused(
@@ -96,10 +97,10 @@ def _candidates(module: Any) -> Tensors:
     return {**torch_module.all_parameters(module), **buffers}
 
 
-def _ids(module: Any, parts: Any) -> Set[int]:
+def _ids(module: Any, parts: Any) -> set[int]:
     import torch
 
-    found: Set[int] = set()
+    found: set[int] = set()
     for part in [parts] if isinstance(parts, (torch.nn.Module, torch.Tensor)) else parts:
         found.update(
             map(
@@ -168,7 +169,7 @@ class _Hashed(NamedTuple):
     sha256: str
     own_sha256: bytes
     """The hash of this rank's parts, so that a rank can check them alone."""
-    marks: Dict[str, Any]
+    marks: dict[str, Any]
     is_sharded: bool
 
 
@@ -180,7 +181,7 @@ class Guard:
     """
 
     def __init__(self) -> None:
-        self._hashed: "WeakKeyDictionary[Any, _Hashed]" = WeakKeyDictionary()
+        self._hashed: WeakKeyDictionary[Any, _Hashed] = WeakKeyDictionary()
 
     def sha256(self, module: Any, tensors: Tensors) -> str:
         """Hashes frozen tensors of a module. All ranks must call it together. Raises
@@ -251,7 +252,7 @@ def _flattened(tensors: Tensors) -> Tensors:
     return flat
 
 
-def _marks(tensors: Tensors) -> Dict[str, Any]:
+def _marks(tensors: Tensors) -> dict[str, Any]:
     """Returns something cheap that changes with almost any write: the sum of a tensor's words,
     which its device computes, and some of its values."""
     with gpu_copies.Batch() as batch:
@@ -286,6 +287,6 @@ def _sample(tensor: Any) -> Any:
     )
 
 
-def _mark(tensor: Any, samples: List[Any]) -> Tuple[Any, ...]:
+def _mark(tensor: Any, samples: list[Any]) -> tuple[Any, ...]:
     values = b"".join(each.numpy().tobytes() for each in samples)
     return tensor.data_ptr(), tensor.dtype, tensor.shape, values

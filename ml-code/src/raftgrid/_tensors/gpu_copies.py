@@ -11,12 +11,13 @@ simulate the GPU.
 from __future__ import annotations
 
 from collections import deque
-from typing import Any, Deque, Iterator, List, Set, Tuple
+from collections.abc import Iterator
+from typing import Any
 
 from .._common.limits import STAGING_BYTES
 
 _ALIGNMENT_BYTES = 64
-_idle: Deque[Any] = deque(maxlen=1)
+_idle: deque[Any] = deque(maxlen=1)
 """The buffer between two batches. Pinning memory is slow."""
 
 
@@ -26,8 +27,8 @@ class Batch:
     def __init__(self) -> None:
         self._buffer: Any = None
         self._used_bytes = 0
-        self._devices: Set[Any] = set()
-        self._arriving: List[Tuple[Any, Any]] = []
+        self._devices: set[Any] = set()
+        self._arriving: list[tuple[Any, Any]] = []
         """Parts of the results of `to_host`, each with its slot in the buffer."""
 
     def __enter__(self) -> Batch:
@@ -73,7 +74,7 @@ class Batch:
                 slot.copy_(on_host)
                 on_device.copy_(slot, non_blocking=True)
 
-    def _parts(self, on_device: Any, on_host: Any) -> Iterator[Tuple[Any, Any, Any]]:
+    def _parts(self, on_device: Any, on_host: Any) -> Iterator[tuple[Any, Any, Any]]:
         """Cuts two flat tensors into parts. Yields these with a free slot of the buffer between
         them."""
         if self._buffer is None:

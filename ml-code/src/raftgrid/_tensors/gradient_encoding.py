@@ -14,7 +14,7 @@ NumPy.
 from __future__ import annotations
 
 import json
-from typing import Container, Dict, Iterable, Mapping, Optional, Set, Tuple
+from collections.abc import Container, Iterable, Mapping
 
 import numpy as np
 
@@ -28,11 +28,11 @@ CHANGE_SUFFIX = "/change"
 ENCODING_OF_BITS = {32: None, 16: "BF16", 8: "I8", 4: "I4"}
 _BITS = {"I8": 8, "I4": 4}
 _RAW = {"F64": "<f8", "F32": "<f4", "F16": "<f2", "BF16": "<u2", "I8": "i1", "U8": "u1"}
-_Raw = Dict[str, Tuple[str, np.ndarray]]
+_Raw = dict[str, tuple[str, np.ndarray]]
 """The tensors of a file, each with the name of its dtype."""
 
 
-def change(before: Optional[np.ndarray] = None, after: Optional[np.ndarray] = None) -> np.ndarray:
+def change(before: np.ndarray | None = None, after: np.ndarray | None = None) -> np.ndarray:
     """Returns the tensor NAME/change. Without arguments, NAME hasn't changed."""
     if before is None or after is None or np.array_equal(before, after):
         return np.empty(0)
@@ -45,7 +45,7 @@ def unchanged(names: Iterable[str]) -> Params:
     return {name + CHANGE_SUFFIX: change() for name in names}
 
 
-def changes(model: Mapping[str, np.ndarray], data: bytes) -> Set[str]:
+def changes(model: Mapping[str, np.ndarray], data: bytes) -> set[str]:
     """Returns the names for which a file has a change instead of a gradient."""
     return set(model).difference(_raw_tensors(data))
 
@@ -208,9 +208,7 @@ def _to_bf16(array: np.ndarray) -> np.ndarray:
     return rounded.reshape(np.shape(array))
 
 
-def _checked_scales(
-    name: str, scale: Optional[Tuple[str, np.ndarray]], elements: int
-) -> np.ndarray:
+def _checked_scales(name: str, scale: tuple[str, np.ndarray] | None, elements: int) -> np.ndarray:
     if scale is None or scale[0] != "F32":
         raise TensorFileError(f"the scale of tensor `{name}` is missing or not F32")
     scales = scale[1]

@@ -12,7 +12,8 @@ from __future__ import annotations
 
 import json
 import sys
-from typing import Any, Dict, Mapping, Tuple
+from collections.abc import Mapping
+from typing import Any
 
 import numpy as np
 import safetensors.numpy
@@ -61,7 +62,7 @@ def to_file(value: Any, metadata: Mapping[str, str]) -> File:
     total = sum(array.nbytes for array in arrays.values())
     if total > TENSOR_BYTES_MAX:
         raise TensorFileError(f"{total} bytes of arrays, the limit is {TENSOR_BYTES_MAX}")
-    header: Dict[str, Any] = {"__metadata__": {**metadata, "format": FORMAT, "value": text}}
+    header: dict[str, Any] = {"__metadata__": {**metadata, "format": FORMAT, "value": text}}
     offset = 0
     for name, array in arrays.items():
         kind = DTYPES[array.dtype.newbyteorder("=").name]
@@ -82,7 +83,7 @@ def to_file(value: Any, metadata: Mapping[str, str]) -> File:
     return File([len(head).to_bytes(8, "little"), head, *data])
 
 
-def unpack(data: bytes) -> Tuple[Any, Dict[str, str]]:
+def unpack(data: bytes) -> tuple[Any, dict[str, str]]:
     """Returns the value and metadata of a file of `pack`. Raises TensorFileError for other
     files."""
     announced = int.from_bytes(data[:8], "little")
@@ -124,7 +125,7 @@ def _read_tensors(data: bytes, start: int) -> Params:
     }
 
 
-def _to_json(value: Any, arrays: Params, path: Tuple[str, ...], batch: Batch) -> Any:
+def _to_json(value: Any, arrays: Params, path: tuple[str, ...], batch: Batch) -> Any:
     """Returns `value` as JSON, and adds its arrays to `arrays`."""
     kind = _array_kind(value)
     if kind:
@@ -157,7 +158,7 @@ def _to_json(value: Any, arrays: Params, path: Tuple[str, ...], batch: Batch) ->
     )
 
 
-def _add_array(array: np.ndarray, arrays: Params, path: Tuple[str, ...]) -> str:
+def _add_array(array: np.ndarray, arrays: Params, path: tuple[str, ...]) -> str:
     base = ".".join(path) or "value"
     name = base
     while name in arrays or name == "__metadata__":

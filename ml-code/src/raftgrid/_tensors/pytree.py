@@ -10,8 +10,8 @@ and jax. It uses them if the script has.
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Mapping
-from typing import Any, Callable, Dict, List, Tuple
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
 
 import numpy as np
 
@@ -19,7 +19,7 @@ from ..errors import TensorFileError
 from . import tensor_file, torch_module
 from .tensor_file import Params
 
-Path = Tuple[str, ...]
+Path = tuple[str, ...]
 
 
 def is_module(value: Any) -> bool:
@@ -80,7 +80,7 @@ def fill(target: Any, model: Mapping[str, np.ndarray]) -> Any:
     return unflatten([_fill_leaf(leaf, model[".".join(path)]) for path, leaf in leaves])
 
 
-def fixed_leaves(tree: Any) -> List[Any]:
+def fixed_leaves(tree: Any) -> list[Any]:
     """Returns the leaves that `fill` can't overwrite, such as those of JAX."""
     if _is_dict_of_arrays(tree) or is_module(tree):
         return []
@@ -146,7 +146,7 @@ def _fill_leaf(leaf: Any, array: np.ndarray) -> Any:
     return np.array(array)
 
 
-def _flatten(tree: Any) -> Tuple[List[Tuple[Path, Any]], Callable[[List[Any]], Any]]:
+def _flatten(tree: Any) -> tuple[list[tuple[Path, Any]], Callable[[list[Any]], Any]]:
     """Returns the leaves of a tree with their paths, and a function that makes the same tree from
     other leaves."""
     jax = sys.modules.get("jax")
@@ -155,7 +155,7 @@ def _flatten(tree: Any) -> Tuple[List[Tuple[Path, Any]], Callable[[List[Any]], A
         return [
             (tuple(_key_name(entry) for entry in path), leaf) for path, leaf in found
         ], shape.unflatten
-    leaves: List[Tuple[Path, Any]] = []
+    leaves: list[tuple[Path, Any]] = []
     _collect(tree, (), leaves)
     return leaves, lambda new: _rebuild(tree, iter(new))
 
@@ -168,7 +168,7 @@ def _key_name(entry: Any) -> str:
     return str(entry)
 
 
-def _children(tree: Any) -> "List[Tuple[str, Any]] | None":
+def _children(tree: Any) -> list[tuple[str, Any]] | None:
     """Returns the children in the order of jax.tree_util, which sorts the keys of a dict. Returns
     None for a leaf."""
     if isinstance(tree, Mapping):
@@ -180,7 +180,7 @@ def _children(tree: Any) -> "List[Tuple[str, Any]] | None":
     return [] if tree is None else None
 
 
-def _collect(tree: Any, path: Path, leaves: List[Tuple[Path, Any]]) -> None:
+def _collect(tree: Any, path: Path, leaves: list[tuple[Path, Any]]) -> None:
     children = _children(tree)
     if children is None:
         leaves.append((path, tree))
@@ -191,7 +191,7 @@ def _collect(tree: Any, path: Path, leaves: List[Tuple[Path, Any]]) -> None:
 
 def _rebuild(tree: Any, leaves: Any) -> Any:
     if isinstance(tree, Mapping):
-        new: Dict[Any, Any] = {key: _rebuild(tree[key], leaves) for key in sorted(tree)}
+        new: dict[Any, Any] = {key: _rebuild(tree[key], leaves) for key in sorted(tree)}
         return {key: new[key] for key in tree}
     if isinstance(tree, tuple) and hasattr(tree, "_fields"):
         return type(tree)(*[_rebuild(item, leaves) for item in tree])

@@ -5,7 +5,8 @@ docs/reference/wire-protocol.md has the formulas and the layout.
 
 from __future__ import annotations
 
-from typing import Iterator, NamedTuple, Tuple
+from collections.abc import Iterator
+from typing import NamedTuple
 
 import numpy as np
 
@@ -23,7 +24,7 @@ class Quantized(NamedTuple):
     """With 8 bits, int8 in the tensor's shape. With 4 bits, uint8[ceil(n / 2)]."""
     scales: np.ndarray
     """float32, one for each block."""
-    shape: Tuple[int, ...]
+    shape: tuple[int, ...]
 
 
 def block_count(elements: int) -> int:
@@ -98,7 +99,7 @@ def _decode(tensor: Quantized, start: int, end: int) -> np.ndarray:
     return np.multiply(_as_blocks(integers), scales, dtype=np.float32).ravel()[: end - start]
 
 
-def _chunks(elements: int) -> Iterator[Tuple[int, int]]:
+def _chunks(elements: int) -> Iterator[tuple[int, int]]:
     return (
         (start, min(start + _CHUNK_ELEMENTS, elements))
         for start in range(0, elements, _CHUNK_ELEMENTS)

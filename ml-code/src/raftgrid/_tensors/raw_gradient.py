@@ -3,7 +3,8 @@
 
 from __future__ import annotations
 
-from typing import Dict, Iterable, NamedTuple, Optional, Union
+from collections.abc import Iterable
+from typing import NamedTuple
 
 import numpy as np
 
@@ -16,7 +17,7 @@ class RawGradient(NamedTuple):
     """A tensor file. It may refer to the arrays of the script."""
     bits: int = 32
     """Of each float32 value in the gradient."""
-    model: Optional[Params] = None
+    model: Params | None = None
     """That of the step, if the file has new values, which must be subtracted from the model's."""
 
     @classmethod
@@ -42,14 +43,14 @@ class RawGradient(NamedTuple):
         if self.is_encoded:
             return self.file
         model = self.model or {}
-        values: Dict[str, Union[np.ndarray, Delta]] = {
+        values: dict[str, np.ndarray | Delta] = {
             name: Delta(model[name], array) if name in model else array
             for name, array in tensor_file.from_bytes(bytes(self.file)).items()
         }
         return gradient_encoding.with_bits(values, self.bits)
 
 
-def _new_values(values: Values, model: Params) -> Optional[Params]:
+def _new_values(values: Values, model: Params) -> Params | None:
     """Replaces each delta with its new values. Returns None unless there is a delta, and the deltas
     are exactly the tensors of the model, which they begin at."""
     new_values: Params = {}

@@ -12,8 +12,9 @@ import hashlib
 import json
 import math
 import mmap
+from collections.abc import Iterator, Mapping
 from functools import lru_cache
-from typing import Any, Dict, Iterator, List, Mapping, NamedTuple, Optional, Tuple, Union
+from typing import Any, NamedTuple
 
 import numpy as np
 from blake3 import blake3
@@ -27,11 +28,11 @@ from .._generated.wire_limits import (
 )
 from ..errors import TensorFileError
 
-Buffer = Union[bytes, bytearray, memoryview, mmap.mmap]
-Params = Dict[str, np.ndarray]
+Buffer = bytes | bytearray | memoryview | mmap.mmap
+Params = dict[str, np.ndarray]
 
 _NAMES = {np.dtype(np.float64): "F64", np.dtype(np.float32): "F32"}
-_DTYPES: Dict[str, np.dtype] = {"F64": np.dtype("<f8"), "F32": np.dtype("<f4")}
+_DTYPES: dict[str, np.dtype] = {"F64": np.dtype("<f8"), "F32": np.dtype("<f4")}
 _DESCRIPTION_KEY = "raftgrid"
 
 
@@ -40,7 +41,7 @@ class _Tensor(NamedTuple):
 
     name: str
     dtype: np.dtype
-    shape: Tuple[int, ...]
+    shape: tuple[int, ...]
     start: int
     size: int
 
@@ -55,7 +56,7 @@ class Delta:
         self.dtype = before.dtype.newbyteorder("=")
         self.shape = before.shape
 
-    def __array__(self, dtype: Any = None, copy: Optional[bool] = None) -> np.ndarray:
+    def __array__(self, dtype: Any = None, copy: bool | None = None) -> np.ndarray:
         with np.errstate(all="ignore"):
             return np.asarray(self.before - self.after, dtype)
 
@@ -69,7 +70,7 @@ class Delta:
             yield np.asarray(Delta(before[part], after[part]), self.dtype)
 
 
-Values = Mapping[str, Union[np.ndarray, Delta]]
+Values = Mapping[str, np.ndarray | Delta]
 
 
 def dtype_name(dtype: np.dtype) -> str:
@@ -77,12 +78,12 @@ def dtype_name(dtype: np.dtype) -> str:
     return _NAMES.get(dtype.newbyteorder("=")) or dtype.name
 
 
-def canonical_names(params: Mapping[str, np.ndarray]) -> List[str]:
+def canonical_names(params: Mapping[str, np.ndarray]) -> list[str]:
     """Returns the names in canonical order."""
     return sorted(params, key=lambda name: _sort_key(name, params[name].dtype))
 
 
-def _sort_key(name: str, dtype: np.dtype) -> Tuple[bool, bytes]:
+def _sort_key(name: str, dtype: np.dtype) -> tuple[bool, bytes]:
     """Returns the key that sorts tensors into canonical order."""
     return dtype_name(dtype) != "F64", name.encode()
 
@@ -91,7 +92,7 @@ class File:
     """A file in several pieces of memory. It refers to the arrays instead of copying them, because
     gradients can be large. So the arrays must not change while the file is in use."""
 
-    def __init__(self, pieces: List[Buffer]) -> None:
+    def __init__(self, pieces: list[Buffer]) -> None:
         self.pieces = [memoryview(piece) for piece in pieces if len(piece)]
         self._total_bytes = sum([piece.nbytes for piece in self.pieces])
 
@@ -124,7 +125,7 @@ class File:
         if 0 < self._total_bytes <= size:
             yield bytes(self)
             return
-        held: List[memoryview] = []
+        held: list[memoryview] = []
         length = 0
         for piece in self.views():
             at = 0
@@ -144,7 +145,7 @@ class File:
 class _TensorFile(File):
     """Converts one tensor at a time, while it is read."""
 
-    def __init__(self, head: bytes, tensors: Tuple[_Tensor, ...], values: Values) -> None:
+    def __init__(self, head: bytes, tensors: tuple[_Tensor, ...], values: Values) -> None:
         super().__init__([head])
         self._tensors = [tensor for tensor in tensors if tensor.size]
         self._values = values
@@ -168,7 +169,7 @@ def to_file(params: Values, description: str = "") -> File:
     return _TensorFile(*_describe(params, description))
 
 
-def canonical(params: Values) -> Iterator[Tuple[str, np.ndarray]]:
+def canonical(params: Values) -> Iterator[tuple[str, np.ndarray]]:
     """Yields the arrays with their names in canonical order, contiguous and in the byte order of
     this machine. Raises TensorFileError."""
     _, tensors, values = _describe(params)
@@ -176,7 +177,7 @@ def canonical(params: Values) -> Iterator[Tuple[str, np.ndarray]]:
         yield each.name, np.asarray(values[each.name], each.dtype.newbyteorder("="), order="C")
 
 
-def _describe(params: Values, description: str = "") -> Tuple[bytes, Tuple[_Tensor, ...], Values]:
+def _describe(params: Values, description: str = "") -> tuple[bytes, tuple[_Tensor, ...], Values]:
     """Returns the result of `_write_header`, and the values as arrays or deltas."""
     values = {}
     forms = []
@@ -190,8 +191,8 @@ def _describe(params: Values, description: str = "") -> Tuple[bytes, Tuple[_Tens
 
 @lru_cache(maxsize=TENSOR_HEADERS_KEPT)
 def _write_header(
-    forms: Tuple[Tuple[str, np.dtype, Tuple[int, ...]], ...], description: str
-) -> Tuple[bytes, Tuple[_Tensor, ...]]:
+    forms: tuple[tuple[str, np.dtype, tuple[int, ...]], ...], description: str
+) -> tuple[bytes, tuple[_Tensor, ...]]:
     """Returns the bytes of a file before its first tensor, and the tensors in canonical order.
     Raises TensorFileError.
 
@@ -235,7 +236,7 @@ def header_bytes(header: Mapping[str, Any]) -> bytes:
     return len(text).to_bytes(8, "little") + text
 
 
-def split(data: Buffer) -> Tuple[bytes, memoryview]:
+def split(data: Buffer) -> tuple[bytes, memoryview]:
     """Returns the JSON header of a safetensors file, and a read-only view of the rest. Raises
     TensorFileError."""
     announced = int.from_bytes(data[:8], "little")
@@ -268,7 +269,7 @@ def from_bytes(data: Buffer) -> Params:
 
 
 @lru_cache(maxsize=TENSOR_HEADERS_KEPT)
-def _read_header(text: bytes, body_bytes: int) -> Tuple[_Tensor, ...]:
+def _read_header(text: bytes, body_bytes: int) -> tuple[_Tensor, ...]:
     """Returns the tensors in canonical order. Raises TensorFileError unless they fill the
     `body_bytes` after the header."""
     try:
@@ -299,7 +300,7 @@ def _read_header(text: bytes, body_bytes: int) -> Tuple[_Tensor, ...]:
     return tuple(sorted(tensors, key=lambda tensor: _sort_key(tensor.name, tensor.dtype)))
 
 
-def _entry(name: str, entry: Any) -> Tuple[str, str, Tuple[int, ...], int, int]:
+def _entry(name: str, entry: Any) -> tuple[str, str, tuple[int, ...], int, int]:
     shape = entry["shape"]
     (start, end) = entry["data_offsets"]
     numbers = [*shape, start, end]
@@ -310,7 +311,7 @@ def _entry(name: str, entry: Any) -> Tuple[str, str, Tuple[int, ...], int, int]:
     return name, entry["dtype"], tuple(shape), start, end
 
 
-def difference(model: Mapping[str, np.ndarray], other: Mapping[str, np.ndarray]) -> Optional[str]:
+def difference(model: Mapping[str, np.ndarray], other: Mapping[str, np.ndarray]) -> str | None:
     """Describes the first difference of `other` from the names, shapes and dtypes of the model, or
     returns None."""
     for name in sorted(model):
@@ -343,7 +344,7 @@ def are_finite(values: Values) -> bool:
         )
 
 
-def not_finite(params: Mapping[str, np.ndarray]) -> Optional[str]:
+def not_finite(params: Mapping[str, np.ndarray]) -> str | None:
     """Describes the first element that is not finite, or returns None."""
     if are_finite(params):
         return None

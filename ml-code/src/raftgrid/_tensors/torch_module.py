@@ -16,7 +16,8 @@ only rank 0 gets the values of these tensors.
 from __future__ import annotations
 
 import warnings
-from typing import Any, Container, Dict, Mapping, Optional, Set
+from collections.abc import Container, Mapping
+from typing import Any
 
 import numpy as np
 
@@ -30,7 +31,7 @@ warnings.filterwarnings("ignore", "The given NumPy array is not writable", modul
 
 
 def values(
-    module: Any, model: Optional[Mapping[str, np.ndarray]] = None, frozen: Container[str] = ()
+    module: Any, model: Mapping[str, np.ndarray] | None = None, frozen: Container[str] = ()
 ) -> Params:
     """Returns the tensors of a model: views of those in memory, and copies of others.
 
@@ -70,7 +71,7 @@ def buffer_values(module: Any, frozen: Container[str] = ()) -> Params:
     return {name: np.array(array) for name, array in arrays(buffers(module, frozen)).items()}
 
 
-def untrained(module: Any) -> Set[str]:
+def untrained(module: Any) -> set[str]:
     """Returns the names of tensors without gradient: buffers, and parameters that don't require
     one."""
     return {
@@ -133,7 +134,7 @@ def local(tensor: Any) -> Any:
     return tensor.detach().to_local() if is_sharded(tensor) else tensor.detach()
 
 
-def inner_tensors(tensor: Any) -> Dict[str, Any]:
+def inner_tensors(tensor: Any) -> dict[str, Any]:
     """Returns the parts of a tensor subclass that has no memory of its own, such as the integers
     and the scales of a quantized weight. Other tensors have none, and neither has a DTensor."""
     if is_sharded(tensor) or not hasattr(tensor, "__tensor_flatten__"):
@@ -156,12 +157,12 @@ def _own_part(whole: Any, like: Any) -> Any:
     return distribute_tensor(whole, like.device_mesh, like.placements, src_data_rank=None)
 
 
-def all_parameters(module: Any) -> Dict[str, Any]:
+def all_parameters(module: Any) -> dict[str, Any]:
     """Returns a parameter that several layers share only under its first name."""
     return _without_wrappers(module, dict(module.named_parameters()))
 
 
-def parameters(module: Any, frozen: Container[str] = ()) -> Dict[str, Any]:
+def parameters(module: Any, frozen: Container[str] = ()) -> dict[str, Any]:
     """Leaves out integers, such as those of a quantized base model."""
     return {
         name: each
@@ -170,7 +171,7 @@ def parameters(module: Any, frozen: Container[str] = ()) -> Dict[str, Any]:
     }
 
 
-def buffers(module: Any, frozen: Container[str] = ()) -> Dict[str, Any]:
+def buffers(module: Any, frozen: Container[str] = ()) -> dict[str, Any]:
     """Returns the buffers of the state_dict. Others are caches, which each module computes."""
     saved = module.state_dict(keep_vars=True)
     # Some wrappers hide their names in the state_dict, and others don't.
@@ -204,9 +205,9 @@ def _wrapped_name(module: Any) -> str:
     return ""
 
 
-def _without_wrappers(module: Any, tensors: Dict[str, Any]) -> Dict[str, Any]:
+def _without_wrappers(module: Any, tensors: dict[str, Any]) -> dict[str, Any]:
     """Leaves out the parts of names that wrappers add, such as "module"."""
-    inner: Set[str] = set()
+    inner: set[str] = set()
     for path, child in module.named_modules():
         if word := _wrapped_name(child):
             inner.add(f"{path}.{word}" if path else word)

@@ -6,7 +6,8 @@ import json
 import logging
 import math
 import time
-from typing import Any, Mapping, Optional, Tuple
+from collections.abc import Mapping
+from typing import Any
 
 from .._aggregation.weighted_mean import mean_metrics
 from .._common.limits import NEGLIGIBLE_WEIGHT
@@ -40,7 +41,7 @@ class Assignment:
         self.is_skipped = False
         self.keeps_state = False
         """True if the shard keeps its state from before this step, whatever the script has now."""
-        self.after: Optional[Held] = None
+        self.after: Held | None = None
         """The state after this step, once its gradient counts."""
         seed = None if trainer.is_private else trainer.backend.info.seed
         island = trainer.island
@@ -66,7 +67,7 @@ class Assignment:
         self,
         contribution: Values,
         weight: float,
-        metrics: Optional[Mapping[str, float]],
+        metrics: Mapping[str, float] | None,
         state: Any,
     ) -> PushResult:
         """See `Step.push`. Call `has_data` first. Only rank 0 uses `contribution`, and only if it
@@ -89,14 +90,14 @@ class Assignment:
         self.is_answered = True
         return result
 
-    def skip(self, metrics: Optional[Mapping[str, float]]) -> PushResult:
+    def skip(self, metrics: Mapping[str, float] | None) -> PushResult:
         """See `Step.skip`."""
         self.has_data(0.0)
         return self.push({}, 0.0, metrics, None)
 
     def _with_other_ranks(
         self, weight: float, metrics: str, state: Snapshot
-    ) -> Tuple[float, str, Snapshot]:
+    ) -> tuple[float, str, Snapshot]:
         """Returns the weight, the metrics and the state of the whole island."""
         island = self.trainer.island
         if island.size == 1:

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import logging
 import time
-from typing import Generator, Iterator, Optional, Tuple
+from collections.abc import Generator, Iterator
 
 from .._client import call_status
 from ..errors import RaftgridError
@@ -33,9 +33,9 @@ def assignments(trainer: Trainer) -> Iterator[Assignment]:
     if trainer.island.size == 1:
         yield from own
         return
-    current: Optional[Assignment] = None
+    current: Assignment | None = None
 
-    def describe_next() -> Optional[Tuple[StepInfo, Held, bool]]:
+    def describe_next() -> tuple[StepInfo, Held, bool] | None:
         nonlocal current
         current = next(own, None)
         if current is None:
@@ -51,8 +51,8 @@ def assignments(trainer: Trainer) -> Iterator[Assignment]:
 
 
 def _of_first_rank(trainer: Trainer) -> Iterator[Assignment]:
-    last: Optional[Held] = None
-    dropped: Optional[Tuple[int, int]] = None
+    last: Held | None = None
+    dropped: tuple[int, int] | None = None
     while (info := trainer.backend.next_step()) is not None:
         before = trainer.states.find(info)
         if before is None:
@@ -82,7 +82,7 @@ def _of_first_rank(trainer: Trainer) -> Iterator[Assignment]:
 
 def _restore(
     trainer: Trainer, info: StepInfo
-) -> Generator[Assignment, None, Optional[Tuple[Held, Optional[Held]]]]:
+) -> Generator[Assignment, None, tuple[Held, Held | None] | None]:
     """Gets the state of a shard from a worker. If none has it, it downloads the stored state, and
     yields the replays since. Returns the state before the step, and that of the last replay.
     Returns None if the script left one because it must stop."""

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import enum
+import itertools
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any, Dict, List, NamedTuple, Optional, Protocol, Sequence, Tuple
+from typing import Any, NamedTuple, Protocol
 
 from .._aggregation.round_rule import RoundRule
 from .._tensors.raw_gradient import RawGradient
@@ -63,10 +65,10 @@ class JobInfo:
     rounds: int
     seed: int
     node_id: str = ""
-    config: Dict[str, Any] = field(default_factory=dict)
+    config: dict[str, Any] = field(default_factory=dict)
     is_init_task: bool = False
     """The other trainers wait for this one's first model, as long as it has a lease."""
-    outputs: Tuple[str, ...] = ()
+    outputs: tuple[str, ...] = ()
     """Files and folders that the worker stores when the task ends."""
 
 
@@ -103,13 +105,13 @@ class StepInfo(NamedTuple):
     """The cursor of the shard."""
     previous_digest: bytes = b""
     """BLAKE3 of the shard's last gradient. Empty without a cluster."""
-    previous_round: Optional[int] = None
+    previous_round: int | None = None
     """The round of that gradient. None: the shard has had none."""
-    replay: Tuple["StepInfo", ...] = ()
+    replay: tuple[StepInfo, ...] = ()
     """The shard's steps since its state was stored, the oldest first."""
     gradient_digest: bytes = b""
     """For a replay or a verification: BLAKE3 of its accepted gradient."""
-    sync_messages: Tuple[bytes, ...] = ()
+    sync_messages: tuple[bytes, ...] = ()
     """With pinned shards: the message of each shard in the round before."""
     is_after_end: bool = False
     """With pinned shards: the job has ended before this step, so its model is the final one."""
@@ -117,16 +119,16 @@ class StepInfo(NamedTuple):
     """Another process has computed the shard's last gradient."""
     has_same_program: bool = False
     """The job's code and arguments are still those of that gradient."""
-    held_state: Optional[StateId] = None
+    held_state: StateId | None = None
     """If a worker still holds this state, it replaces `replay`."""
     must_restart: bool = False
     """This is no step: the process must end, and a new one starts in its place."""
     is_elastic: bool = False
-    donor: Optional["StepInfo"] = None
+    donor: StepInfo | None = None
     """The shard has missed rounds. This names the state of another one, and the rounds since."""
     early_updates: int = 0
     """Of a committed step: the trainer has pushed it early, after so many updates. 0: it hasn't."""
-    closing_messages: Tuple[bytes, ...] = ()
+    closing_messages: tuple[bytes, ...] = ()
     """Of a committed step: the `sync_messages` of the next one, if they are known."""
 
     @property
@@ -138,9 +140,9 @@ class StepInfo(NamedTuple):
         return f"Step(round={self.round}, shard={self.shard}/{self.num_shards})"
 
 
-def with_closing_messages(steps: Sequence[StepInfo]) -> List[StepInfo]:
+def with_closing_messages(steps: Sequence[StepInfo]) -> list[StepInfo]:
     """steps: of consecutive rounds; at least one."""
-    pairs = zip(steps, steps[1:])
+    pairs = itertools.pairwise(steps)
     closed = [step._replace(closing_messages=later.sync_messages) for step, later in pairs]
     return [*closed, steps[-1]]
 
@@ -171,7 +173,7 @@ class GradientInfo(NamedTuple):
     weight: float
     metrics_json: str
     state: StoredState
-    rows: Optional[RowSpan]
+    rows: RowSpan | None
     compute_s: float
     sketch: bytes = b""
     is_skipped: bool = False
@@ -179,7 +181,7 @@ class GradientInfo(NamedTuple):
     sync_message: bytes = b""
     repeated_s: float = 0.0
     """The time of restores, and of steps that didn't count, since the last gradient."""
-    batches: Optional[BatchSpan] = None
+    batches: BatchSpan | None = None
     needs_main: bool = False
     """In an elastic job: the round must wait for the main shard."""
     delay: int = 0
@@ -203,10 +205,10 @@ class Backend(Protocol):
     def store_frozen(self, name: str, file: File) -> None:
         """Stores the file of the frozen tensors, unless an artifact has this name."""
 
-    def next_step(self) -> Optional[StepInfo]:
+    def next_step(self) -> StepInfo | None:
         """Waits for the next step. Returns None if the job needs no more steps of this process."""
 
-    def get_model(self, version: Optional[int], model_id: bytes) -> Tuple[int, Buffer]:
+    def get_model(self, version: int | None, model_id: bytes) -> tuple[int, Buffer]:
         """Returns the version and file of a model; the newest one if `version` is None. `model_id`
         is that of its `StepInfo`, or empty."""
 
@@ -230,10 +232,10 @@ class Backend(Protocol):
         """Returns the id of the shard's last kept state, once it is stored. Any thread can call
         it."""
 
-    def get_held_state(self, name: StateId) -> Optional[Snapshot]:
+    def get_held_state(self, name: StateId) -> Snapshot | None:
         """Returns a state from this worker or another one, or None if none has it."""
 
-    def keep_final_state(self, name: StateId, state: Optional[Snapshot]) -> None:
+    def keep_final_state(self, name: StateId, state: Snapshot | None) -> None:
         """Like `keep_state`, for the state behind a loop. None stands for the last such state,
         after a round that has changed nothing. `keep_state` drops it."""
 
@@ -267,7 +269,7 @@ class Backend(Protocol):
         """Waits until the round of the last offered gradient is committed, unless that needs
         another step of this process. Any thread can call it."""
 
-    def final_version(self) -> Optional[int]:
+    def final_version(self) -> int | None:
         """Returns the version of the last model, or None for the newest."""
 
     def stop(self) -> None:

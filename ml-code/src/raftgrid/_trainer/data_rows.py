@@ -12,7 +12,7 @@ from __future__ import annotations
 import hashlib
 import operator
 import struct
-from typing import NamedTuple, Optional
+from typing import NamedTuple
 
 import numpy as np
 
@@ -42,7 +42,7 @@ class RowReader:
 
     def __init__(
         self,
-        seed: Optional[int],
+        seed: int | None,
         shard: int,
         num_shards: int,
         start: RowSpan,
@@ -60,14 +60,14 @@ class RowReader:
         """Returns the epoch of the step's first row."""
         return self.span.first // max(len(self._part(self.span.total)), 1)
 
-    def take(self, total: int, count: Optional[int], shuffle: bool) -> np.ndarray:
+    def take(self, total: int, count: int | None, shuffle: bool) -> np.ndarray:
         """See `Step.rows`."""
         if count is not None and operator.index(count) < 0:
             raise ValueError(f"count is {count}: it must be at least 0")
         rows = self._take_for_all(total, None if count is None else count * self._ranks, shuffle)
         return np.ascontiguousarray(rows[self._rank :: self._ranks])
 
-    def _take_for_all(self, total: int, count: Optional[int], shuffle: bool) -> np.ndarray:
+    def _take_for_all(self, total: int, count: int | None, shuffle: bool) -> np.ndarray:
         total = operator.index(total)
         if not 0 < total <= ROWS_MAX:
             raise ValueError(f"total is {total}: it must be from 1 to {ROWS_MAX}")

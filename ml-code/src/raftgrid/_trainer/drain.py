@@ -7,8 +7,9 @@ import os
 import signal
 import sys
 import threading
+from collections.abc import Callable
 from types import FrameType
-from typing import Any, Callable, NoReturn, Optional
+from typing import Any, NoReturn
 
 from ..errors import RaftgridError
 
@@ -23,7 +24,7 @@ class Drain:
         self._save = save
         self._pid = os.getpid()
         self._previous: Any = None
-        self._saving: Optional[threading.Thread] = None
+        self._saving: threading.Thread | None = None
         self.was_signalled = False
         """Whether a SIGTERM has come since `leave_to_script`."""
 
@@ -55,13 +56,13 @@ class Drain:
         if self._saving is not None:
             self._saving.join()
 
-    def _note_signal(self, number: int, _frame: Optional[FrameType]) -> None:
+    def _note_signal(self, number: int, _frame: FrameType | None) -> None:
         self.was_signalled = True
         if os.getpid() != self._pid:  # a pool ends its forks with this signal
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
             signal.raise_signal(number)
 
-    def _on_signal(self, number: int, frame: Optional[FrameType]) -> None:
+    def _on_signal(self, number: int, frame: FrameType | None) -> None:
         previous = self._previous
         signal.signal(signal.SIGTERM, previous)
         if os.getpid() != self._pid:  # a fork has nothing to save

@@ -7,8 +7,8 @@ import os
 import platform
 import re
 import sys
-from functools import lru_cache
-from typing import Any, Dict
+from functools import cache
+from typing import Any
 
 import numpy as np
 
@@ -29,7 +29,7 @@ SWITCHES = (
 )
 
 
-@lru_cache(maxsize=None)
+@cache
 def platform_fingerprint() -> bytes:
     """Returns a JSON object with sorted keys: architecture, BLAS, threads, variables, versions, the
     processor features that NumPy uses. If PyTorch uses a GPU, that replaces the processor.
@@ -37,7 +37,7 @@ def platform_fingerprint() -> bytes:
     Call it only with a gradient: Lightning moves the model to its GPU after the job has got it.
     """
     config = _config()
-    found: Dict[str, Any] = {
+    found: dict[str, Any] = {
         "arch": platform.machine(),
         "blas": _blas(config),
         "bundle": os.environ.get("RAFTGRID_BUNDLE", ""),
@@ -59,7 +59,7 @@ def platform_fingerprint() -> bytes:
     return json.dumps(found, sort_keys=True, separators=(",", ":")).encode()
 
 
-def _gpu(torch: Any) -> Dict[str, str]:
+def _gpu(torch: Any) -> dict[str, str]:
     if not hasattr(torch, "cuda") or not torch.cuda.is_initialized():
         return {}
     return {
@@ -83,7 +83,7 @@ def _first_match(path: str, pattern: str) -> str:
     return found[1] if found else ""
 
 
-def _config() -> Dict[str, Any]:
+def _config() -> dict[str, Any]:
     """Returns how NumPy was built, in the format of version 1.25."""
     try:
         return dict(np.__config__.show(mode="dicts"))
@@ -97,7 +97,7 @@ def _config() -> Dict[str, Any]:
         return {"Build Dependencies": {"blas": {"name": libraries[0] if libraries else ""}}}
 
 
-def _blas(config: Dict[str, Any]) -> Dict[str, str]:
+def _blas(config: dict[str, Any]) -> dict[str, str]:
     """Returns the loaded BLAS, or without threadpoolctl the one that NumPy was built with."""
     built = config.get("Build Dependencies", {}).get("blas", {})
     blas = {

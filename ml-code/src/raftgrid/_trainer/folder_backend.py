@@ -9,7 +9,6 @@ import signal
 import time
 import uuid
 from pathlib import Path
-from typing import Optional, Tuple
 
 from .._aggregation.round_rule import RoundRule
 from .._generated.wire_limits import REPLAYED_ROUNDS_MAX
@@ -33,7 +32,7 @@ class FolderBackend(SoleTrainer):
         self._shard = shard
         self._rule = RoundRule()
         self._round = 0
-        self._kept: Optional[Tuple[int, str]] = None
+        self._kept: tuple[int, str] | None = None
         """The next round and the artifact of the newest state."""
         settings = self._folder.get(job_folder.SETTINGS)
         self.info: JobInfo = dataclasses.replace(settings, task_id=f"local/trainer-{shard}")
@@ -47,7 +46,7 @@ class FolderBackend(SoleTrainer):
             time.sleep(_POLL_S)
         return PushResult(Outcome.ACCEPTED)
 
-    def next_step(self) -> Optional[StepInfo]:
+    def next_step(self) -> StepInfo | None:
         while not self.is_paused():
             has_ended = self.has_ended()
             if self._commit():
@@ -122,7 +121,7 @@ class FolderBackend(SoleTrainer):
         if digest != self._step(round).gradient_digest:
             self._folder.put(f"round {round} of shard {shard}", job_folder.MISMATCH)
 
-    def get_model(self, version: Optional[int], model_id: bytes) -> Tuple[int, bytes]:
+    def get_model(self, version: int | None, model_id: bytes) -> tuple[int, bytes]:
         wanted = self._round if version is None else version
         model, _ = self._folder.get("model", wanted)
         return wanted, model
@@ -177,7 +176,7 @@ class FolderBackend(SoleTrainer):
     def wait_for_offers(self) -> None:
         return None
 
-    def final_version(self) -> Optional[int]:
+    def final_version(self) -> int | None:
         return None
 
     def close(self) -> None:

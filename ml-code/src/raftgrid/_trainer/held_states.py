@@ -7,7 +7,7 @@ uploads it in the background.
 from __future__ import annotations
 
 import threading
-from typing import Dict, NamedTuple, Optional
+from typing import NamedTuple
 
 from .._generated import wire_limits
 from ..errors import RaftgridError
@@ -48,12 +48,12 @@ class HeldStates:
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._held: Dict[int, Held] = {}
+        self._held: dict[int, Held] = {}
         self.keeping = threading.Lock()
         """Held while the newest state is copied for `keep`."""
         self._is_stopping = False
 
-    def find(self, step: StepInfo) -> Optional[Held]:
+    def find(self, step: StepInfo) -> Held | None:
         """Returns the state before a step, or None if it must be restored."""
         held = self._held.get(step.shard)
         if held is not None and held.precedes(step):

@@ -9,8 +9,9 @@ from __future__ import annotations
 import logging
 import os
 import zlib
+from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
-from typing import Any, Callable, List, Mapping, Sequence, TypeVar
+from typing import Any, TypeVar
 
 import numpy as np
 
@@ -42,13 +43,13 @@ class Island:
         found: T = self.gather(compute() if self.rank == 0 else None)[0]
         return found
 
-    def gather(self, value: Any) -> List[Any]:
+    def gather(self, value: Any) -> list[Any]:
         """Returns the values of all ranks."""
         if self.size == 1:
             return [value]
         import torch.distributed
 
-        values: List[Any] = [None] * self.size
+        values: list[Any] = [None] * self.size
         torch.distributed.all_gather_object(values, value, group=self._connect())
         # The files of snapshots must stay open until all ranks have opened them.
         torch.distributed.barrier(group=self._group)

@@ -7,7 +7,7 @@ import os
 import pickle
 import tempfile
 from pathlib import Path
-from typing import Any, List, NamedTuple, Optional
+from typing import Any, NamedTuple
 
 from .backend import GradientInfo
 
@@ -50,10 +50,10 @@ class JobFolder:
     def delete(self, *key: object) -> None:
         self._path_of(*key).unlink(missing_ok=True)
 
-    def contribution(self, round: int, shard: int) -> Optional[Contribution]:
+    def contribution(self, round: int, shard: int) -> Contribution | None:
         return self.get("contribution", round, shard)
 
-    def contributions(self, round: int) -> List[Contribution]:
+    def contributions(self, round: int) -> list[Contribution]:
         """Returns those of all shards, or none if one is missing."""
         shards = range(self.get(SETTINGS).num_shards)
         found = [each for shard in shards if (each := self.contribution(round, shard))]

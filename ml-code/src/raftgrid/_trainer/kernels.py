@@ -6,7 +6,6 @@ import os
 import re
 import sys
 from types import TracebackType
-from typing import Optional, Type
 
 from .._generated import exit_code
 from .backend import Backend
@@ -14,7 +13,7 @@ from .backend import Backend
 _MISSING_KERNEL = re.compile(r"(.+?) does not have a deterministic implementation")
 
 
-def use_deterministic_kernels(cluster: Optional[Backend]) -> None:
+def use_deterministic_kernels(cluster: Backend | None) -> None:
     """Does nothing if the script doesn't use PyTorch, or has made this choice itself.
 
     Only PyTorch's strict mode makes attention and `torch.compile` deterministic. In it, an
@@ -41,7 +40,7 @@ def _restart_at_missing_kernel(cluster: Backend) -> None:
     previous = sys.excepthook
 
     def on_exception(
-        kind: Type[BaseException], error: BaseException, traceback: Optional[TracebackType]
+        kind: type[BaseException], error: BaseException, traceback: TracebackType | None
     ) -> None:
         missing = _MISSING_KERNEL.search(str(error))
         if missing is None:

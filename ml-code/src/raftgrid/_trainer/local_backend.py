@@ -6,7 +6,7 @@ cluster. It stores nothing on disk.
 
 from __future__ import annotations
 
-from typing import Dict, List, NamedTuple, Optional, Tuple
+from typing import NamedTuple
 
 from .._aggregation import weighted_mean
 from .._aggregation.round_rule import RoundRule
@@ -36,13 +36,13 @@ class LocalBackend(SoleTrainer):
 
     def __init__(self, info: JobInfo) -> None:
         self.info = info
-        self.metrics: List[Dict[str, float]] = []
+        self.metrics: list[dict[str, float]] = []
         """Mean metrics of each committed round."""
-        self._models: List[bytes] = []
-        self._state: Optional[bytes] = None
+        self._models: list[bytes] = []
+        self._state: bytes | None = None
         self._rule = RoundRule()
-        self._step: Optional[StepInfo] = None
-        self._accepted: Dict[int, _Accepted] = {}
+        self._step: StepInfo | None = None
+        self._accepted: dict[int, _Accepted] = {}
         self._row_total = 0
         self._cursors = [0] * info.num_shards
         self._rejection = ""
@@ -72,7 +72,7 @@ class LocalBackend(SoleTrainer):
     def store_frozen(self, name: str, file: tensor_file.File) -> None:
         return None
 
-    def next_step(self) -> Optional[StepInfo]:
+    def next_step(self) -> StepInfo | None:
         if not self._models:
             raise RaftgridError(
                 "there is no model: call job.init_model(params) before job.rounds()"
@@ -127,7 +127,7 @@ class LocalBackend(SoleTrainer):
         shown = "".join(f" {name}={value:.4f}" for name, value in metrics.items())
         print(f"round {len(self._models) - 1}/{self.info.rounds}{shown}", flush=True)
 
-    def get_model(self, version: Optional[int], model_id: bytes) -> Tuple[int, bytes]:
+    def get_model(self, version: int | None, model_id: bytes) -> tuple[int, bytes]:
         newest = len(self._models) - 1
         wanted = newest if version is None else version
         if newest < 0 or wanted != newest:
@@ -137,7 +137,7 @@ class LocalBackend(SoleTrainer):
             )
         return wanted, self._models[wanted]
 
-    def newest_model(self) -> Tuple[int, bytes]:
+    def newest_model(self) -> tuple[int, bytes]:
         """Returns the version and the file. They are -1 and empty before the first model."""
         return len(self._models) - 1, self._models[-1] if self._models else b""
 
@@ -180,7 +180,7 @@ class LocalBackend(SoleTrainer):
         self._rejection = ""
         return PushResult(Outcome.ACCEPTED)
 
-    def final_version(self) -> Optional[int]:
+    def final_version(self) -> int | None:
         return None
 
     def stop(self) -> None:

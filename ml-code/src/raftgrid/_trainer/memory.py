@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Dict, Optional
 
 from ..errors import RaftgridError
 
@@ -25,7 +24,7 @@ def check(model_bytes: int, root: Path = Path("/")) -> None:
         )
 
 
-def _limit_bytes(root: Path) -> Optional[int]:
+def _limit_bytes(root: Path) -> int | None:
     """Returns the memory of the machine with its swap, or the lowest limit of this process's
     cgroups."""
     machine = _sizes(root / "proc/meminfo")
@@ -41,7 +40,7 @@ def _limit_bytes(root: Path) -> Optional[int]:
     return min(limits, default=None)
 
 
-def _sizes(path: Path) -> Dict[str, int]:
+def _sizes(path: Path) -> dict[str, int]:
     """Reads lines such as "MemTotal: 7 kB", and returns bytes."""
     lines = (line.split() for line in _read(path).splitlines())
     return {words[0].rstrip(":"): 1024 * int(words[1]) for words in lines if words[2:] == ["kB"]}

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Optional, Tuple
-
 import google_crc32c
 
 from .._common.digests import Digests, Verifier
@@ -23,11 +21,11 @@ class ModelDownload:
     The arguments are those of `Backend.get_model`.
     """
 
-    def __init__(self, version: Optional[int], model_id: bytes) -> None:
+    def __init__(self, version: int | None, model_id: bytes) -> None:
         self.version = version
         self.data = bytearray()
         self.is_resumable = True
-        self._file: Optional[Buffer] = None
+        self._file: Buffer | None = None
         self._model_id = model_id
         self._digests = Digests()
         self._total_bytes = 0
@@ -76,7 +74,7 @@ class ModelDownload:
         self._model_id = chunk.model_id
         self._digests = Digests(blake3=chunk.model_blake3 or self._digests.blake3)
 
-    def finish(self) -> Tuple[int, Buffer]:
+    def finish(self) -> tuple[int, Buffer]:
         """Returns the version and the file. Raises Corrupt."""
         if self._file is not None:
             return self.version or 0, self._file

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import weakref
-from typing import Any, Callable, Optional
+from collections.abc import Callable
+from typing import Any
 
 from .._script import checks
 from .._tensors import pytree
@@ -14,7 +15,7 @@ class ModelUse:
     """What a script has done with the models of its job."""
 
     def __init__(self) -> None:
-        self._version: Optional[int] = None
+        self._version: int | None = None
         """Of the model that the script got last."""
         self._first_leaf: Callable[[], Any] = lambda: None
         """Of the parameters of `init_model`, as long as the script has them."""

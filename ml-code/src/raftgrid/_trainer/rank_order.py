@@ -8,7 +8,7 @@ sum its first batch in another order than the process that it replaces.
 # DDP compares the annotations of a hook with its own classes, so they can't be strings.
 
 import functools
-from typing import Any, Optional
+from typing import Any
 
 import torch
 import torch.distributed as dist
@@ -49,7 +49,7 @@ class _Pipeline:
 
     def __init__(self, group: Any) -> None:
         self.group = group
-        self.running: Optional[_Exchange] = None
+        self.running: _Exchange | None = None
 
     def send_sum(self) -> None:
         if self.running is not None:

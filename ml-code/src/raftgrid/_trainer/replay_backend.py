@@ -11,7 +11,7 @@ import os
 import threading
 import time
 from pathlib import Path
-from typing import List, NamedTuple, NoReturn, Optional, Tuple
+from typing import NamedTuple, NoReturn
 
 from .._aggregation.round_rule import RoundRule
 from .._tensors.raw_gradient import RawGradient
@@ -39,20 +39,20 @@ def model_file(folder: Path, version: int) -> Path:
 
 class Plan(NamedTuple):
     info: JobInfo
-    steps: List[StepInfo]
+    steps: list[StepInfo]
     """The first one names the stored state. The user has asked for the last one."""
     pins_shards: bool
     view: View
 
 
 class Result(NamedTuple):
-    digests: List[bytes]
+    digests: list[bytes]
     """Of each step of the plan."""
     gradient: GradientInfo
     """Of the last step, like the rest."""
     fingerprint: bytes
-    rows: List[int]
-    batches: List[str]
+    rows: list[int]
+    batches: list[str]
 
 
 class ReplayBackend(SoleTrainer):
@@ -61,7 +61,7 @@ class ReplayBackend(SoleTrainer):
     def __init__(self, path: Path) -> None:
         self._folder = JobFolder(path)
         self._plan: Plan = self._folder.get(PLAN)
-        self._digests: List[bytes] = []
+        self._digests: list[bytes] = []
         self._next = self._plan.steps[0]
         self.info = self._plan.info
         self._ranks_lock = os.open(path / "ranks", os.O_RDWR | os.O_CREAT, 0o600)
@@ -101,7 +101,7 @@ class ReplayBackend(SoleTrainer):
             time.sleep(_POLL_S)
         exit_quietly()
 
-    def get_model(self, version: Optional[int], model_id: bytes) -> Tuple[int, bytes]:
+    def get_model(self, version: int | None, model_id: bytes) -> tuple[int, bytes]:
         wanted = self._next.round if version is None else version
         try:
             return wanted, model_file(self._folder.path, wanted).read_bytes()
@@ -138,7 +138,7 @@ class ReplayBackend(SoleTrainer):
     def wait_for_offers(self) -> None:
         return None
 
-    def final_version(self) -> Optional[int]:
+    def final_version(self) -> int | None:
         return None
 
     def is_paused(self) -> bool:

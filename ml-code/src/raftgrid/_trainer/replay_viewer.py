@@ -5,8 +5,9 @@ from __future__ import annotations
 
 import reprlib
 import sys
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, List, Mapping, NamedTuple, Optional
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -22,7 +23,7 @@ class View(NamedTuple):
     debugs: bool = False
     debugged_batch: int = 0
     """For a loop with `Run`: the number of a batch in the round."""
-    batches: Optional[Path] = None
+    batches: Path | None = None
     """A folder that gets each batch as a file."""
 
 
@@ -30,11 +31,11 @@ class Viewer:
     """Only rank 0 of a trainer shows its data."""
 
     def __init__(self) -> None:
-        self.rows: List[int] = []
+        self.rows: list[int] = []
         """All that `Step.rows` has returned in the step."""
-        self.batches: List[str] = []
+        self.batches: list[str] = []
         """A description of each batch of the step."""
-        self._view: Optional[View] = None
+        self._view: View | None = None
 
     def begin(self, view: View, is_loop: bool) -> None:
         """Call it where the step begins. A loop may still have to reach its place."""
@@ -84,7 +85,7 @@ def describe(value: Any) -> str:
     return f"{kind} {value[:_SHOWN_VALUES_MAX].tolist()}{more}"
 
 
-def _join(items: List[str]) -> str:
+def _join(items: list[str]) -> str:
     return ", ".join(items[:_SHOWN_ITEMS_MAX] + ["…"] * (len(items) > _SHOWN_ITEMS_MAX))
 
 

@@ -9,8 +9,9 @@ from __future__ import annotations
 import json
 import logging
 import math
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, Dict, List, Mapping, Set
+from typing import Any
 
 from .._common.redaction import TASK_SECRETS
 from .._generated.wire_limits import METRICS_BYTES_MAX, METRICS_MAX, RESULT_BYTES_MAX
@@ -33,7 +34,7 @@ def metrics_json(metrics: Mapping[str, Any]) -> str:
     kept = _dump(numbers)
     if len(numbers) <= METRICS_MAX and len(kept) <= METRICS_BYTES_MAX:
         return kept
-    names: List[str] = []
+    names: list[str] = []
     size = 2
     for name, value in numbers.items():
         size += len(_dump({name: value})) - 1
@@ -54,10 +55,10 @@ def result_json(values: Mapping[str, Any]) -> str:
     """Returns a result as JSON. Numbers that aren't finite become null, arrays become lists, and
     keys become text. If there is too much, only a file has the largest values. Raises TypeError for
     a value that JSON doesn't have."""
-    plain: Dict[str, Any] = _plain(dict(values))
+    plain: dict[str, Any] = _plain(dict(values))
     sizes = {name: len(_dump({name: value})) - 1 for name, value in plain.items()}
     total = 1 + sum(sizes.values())
-    left_out: List[str] = []
+    left_out: list[str] = []
     for name in sorted(sizes, key=lambda name: -sizes[name]):
         if total <= RESULT_BYTES_MAX:
             break
@@ -75,7 +76,7 @@ def result_json(values: Mapping[str, Any]) -> str:
     return _dump({name: value for name, value in plain.items() if name not in left_out})
 
 
-_not_finite: Set[str] = set()
+_not_finite: set[str] = set()
 """Metrics for which a warning was logged."""
 
 

@@ -6,7 +6,8 @@ from __future__ import annotations
 import os
 import tempfile
 import weakref
-from typing import IO, Any, Iterable, Iterator, NamedTuple, Tuple, Union
+from collections.abc import Iterable, Iterator
+from typing import IO, Any, NamedTuple
 
 from .._generated.wire_limits import SMALL_STATE_BYTES_MAX
 from .._tensors.tensor_file import File
@@ -22,7 +23,7 @@ class _OpenFile:
         self.descriptor = descriptor
         weakref.finalize(self, os.close, descriptor).atexit = False
 
-    def __reduce__(self) -> Tuple[Any, ...]:
+    def __reduce__(self) -> tuple[Any, ...]:
         return _open, (f"/proc/{os.getpid()}/fd/{self.descriptor}",)
 
 
@@ -50,7 +51,7 @@ def location_of(descriptor: int) -> str:
     return f"{os.getpid()} {descriptor} {os.fstat(descriptor).st_ino}"
 
 
-_Segment = Union[bytes, memoryview, _Range]
+_Segment = bytes | memoryview | _Range
 
 
 def _length(segment: _Segment) -> int:
@@ -66,7 +67,7 @@ class Snapshot(File):
         self._total_bytes = sum(map(_length, self.segments))
 
     @classmethod
-    def copy_of(cls, file: File) -> "Snapshot":
+    def copy_of(cls, file: File) -> Snapshot:
         """If the temporary folder is full, even a large copy is in memory."""
         if len(file) > SMALL_STATE_BYTES_MAX:
             try:
@@ -78,16 +79,16 @@ class Snapshot(File):
         return cls([bytes(file)])
 
     @classmethod
-    def of_file(cls, file: IO[bytes]) -> "Snapshot":
+    def of_file(cls, file: IO[bytes]) -> Snapshot:
         """Takes a file that nothing writes to any more. The caller may close it."""
         file.flush()
         return cls([_Range(_OpenFile(os.dup(file.fileno())), 0, os.fstat(file.fileno()).st_size)])
 
     @classmethod
-    def join(cls, parts: Iterable["Snapshot"]) -> "Snapshot":
+    def join(cls, parts: Iterable[Snapshot]) -> Snapshot:
         return cls(segment for part in parts for segment in part.segments)
 
-    def detached(self) -> "Snapshot":
+    def detached(self) -> Snapshot:
         """Returns a copy if it has views of a script's arrays, which the next step changes."""
         return (
             self.copy_of(self)
@@ -95,7 +96,7 @@ class Snapshot(File):
             else self
         )
 
-    def cut(self, start: int, end: int) -> "Snapshot":
+    def cut(self, start: int, end: int) -> Snapshot:
         """Returns the bytes from `start` up to `end`."""
         parts: list[_Segment] = []
         for segment in self.segments:
@@ -108,7 +109,7 @@ class Snapshot(File):
             end = end - _length(segment)
         return Snapshot(parts)
 
-    def parts(self) -> Iterator[Union[Snapshot, Location]]:
+    def parts(self) -> Iterator[Snapshot | Location]:
         """Yields where its large parts are in files of this process, and the other parts."""
         for segment in self.segments:
             if isinstance(segment, _Range) and _length(segment) > SMALL_STATE_BYTES_MAX:

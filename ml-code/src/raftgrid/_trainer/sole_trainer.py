@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Optional
-
 from .._tensors.raw_gradient import RawGradient
 from .._tensors.tensor_file import File
 from .backend import StateId, StepInfo
@@ -30,10 +28,10 @@ class SoleTrainer:
     def await_state(self, shard: int) -> str:
         return _NOT_STORED
 
-    def get_held_state(self, name: StateId) -> Optional[Snapshot]:
+    def get_held_state(self, name: StateId) -> Snapshot | None:
         return None
 
-    def keep_final_state(self, name: StateId, state: Optional[Snapshot]) -> None:
+    def keep_final_state(self, name: StateId, state: Snapshot | None) -> None:
         return None
 
     def await_final_state(self, shard: int) -> None:

@@ -11,7 +11,8 @@ import tempfile
 import time
 import weakref
 from collections import deque
-from typing import Any, Callable, Container, Deque, Iterator, Optional, Set, Tuple
+from collections.abc import Callable, Container, Iterator
+from typing import Any
 
 from .._aggregation.round_rule import RoundRule
 from .._common.limits import REJECTED_STEPS_KEPT
@@ -51,27 +52,27 @@ class Trainer:
         """How long this process has waited for models."""
         self.repeated_s = 0.0
         """The time of restores, and of steps that didn't count, since the last one that did."""
-        self.untrained: Set[str] = set()
+        self.untrained: set[str] = set()
         """Tensors of the first module that had no gradient."""
         self._first_module: Callable[[], Any] = lambda: None
         self._has_offered_model = False
-        self._own_description: Optional[Description] = None
-        self._description: Optional[Description] = None
+        self._own_description: Description | None = None
+        self._description: Description | None = None
         """That of the job's model. None: the model is complete, even if the script freezes
         layers."""
         self._guard = frozen.Guard()
         self._has_hashed_at_end = False
-        self._model: Optional[Buffer] = None
+        self._model: Buffer | None = None
         self._model_version = -1
-        self._model_arrays: Optional[Params] = None
+        self._model_arrays: Params | None = None
         """Views of `_model`."""
         self._model_use = ModelUse()
-        self._rejected: Deque[Tuple[int, int]] = deque(maxlen=REJECTED_STEPS_KEPT)
+        self._rejected: deque[tuple[int, int]] = deque(maxlen=REJECTED_STEPS_KEPT)
         self._expects_deltas = False
         self._warned_of_public_noise = False
 
     def init_model(
-        self, params: Any, rule: RoundRule, trained_later: Any, store_frozen: Optional[bool]
+        self, params: Any, rule: RoundRule, trained_later: Any, store_frozen: bool | None
     ) -> PushResult:
         """See `Job.init_model`."""
         if not self.is_private:
@@ -89,7 +90,7 @@ class Trainer:
         self._has_offered_model = True
         self._own_description = own
         values = torch_module.values(params, frozen=tensors) if tensors else pytree.values(params)
-        stored: Optional[File] = None
+        stored: File | None = None
         if own is not None and (own.adapter_name is None if store_frozen is None else store_frozen):
             stored = self._for_first_rank(
                 FrozenFile(tensors), own.artifact(self.backend.info.job_id)
@@ -99,7 +100,7 @@ class Trainer:
         self._model_use.note_first(params, result.outcome is not Outcome.MISMATCH)
         return result
 
-    def _for_first_rank(self, file: FrozenFile, artifact: str) -> Optional[File]:
+    def _for_first_rank(self, file: FrozenFile, artifact: str) -> File | None:
         """Returns a file that rank 0 can read without the others. It may return None if the
         artifact exists."""
         if not file.is_sharded:
@@ -110,9 +111,7 @@ class Trainer:
             copy.writelines(view for view in file.views() if self.island.rank == 0)
             return Snapshot.of_file(copy)
 
-    def _offer_model(
-        self, values: Params, rule: RoundRule, frozen_file: Optional[File]
-    ) -> PushResult:
+    def _offer_model(self, values: Params, rule: RoundRule, frozen_file: File | None) -> PushResult:
         own = self._own_description
         file = tensor_file.to_file(values, own.to_json() if own else "")
         memory.check(len(file))
@@ -170,7 +169,7 @@ class Trainer:
         trained = {**parameters, **torch_module.buffers(module, tensors)}
         return Description(self._guard.sha256(module, tensors), *adapter.describe(module, trained))
 
-    def model(self, version: Optional[int], model_id: bytes) -> Params:
+    def model(self, version: int | None, model_id: bytes) -> Params:
         """Returns a model as read-only arrays. The arguments are those of `Backend.get_model`."""
         if version is None or version != self._model_version or self._model_arrays is None:
             # Frees the last model first, so that memory never holds two large ones.
@@ -195,7 +194,7 @@ class Trainer:
     def model_sha256(self) -> str:
         return "" if self._model is None else hashlib.sha256(self._model).hexdigest()
 
-    def load(self, version: Optional[int], model_id: bytes, params: Any) -> Any:
+    def load(self, version: int | None, model_id: bytes, params: Any) -> Any:
         """See `Step.load`."""
         model = self.model(version, model_id)
         self._reshard(params)

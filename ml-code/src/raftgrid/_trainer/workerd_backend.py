@@ -16,8 +16,9 @@ import sys
 import tempfile
 import time
 from collections import deque
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import Any, Callable, Deque, Dict, Iterable, Iterator, Optional, Tuple, TypeVar, Union
+from typing import Any, TypeVar
 
 import google_crc32c
 import grpc
@@ -109,27 +110,27 @@ class WorkerdBackend:
         self._metadata = (("raftgrid-token", Hidden(token)),)
         self._parent = os.getppid()
         self._jitter = random.Random()  # retries must not change the state of the script's `random`
-        self._steps: Deque[StepInfo] = deque()
+        self._steps: deque[StepInfo] = deque()
         self._steps_expire_s = 0.0
-        self._offered_round: Optional[int] = None
+        self._offered_round: int | None = None
         """The round of the last gradient, if the worker holds it."""
-        self._final_version: Optional[int] = None
-        self._optimizer: Optional[ml_pb2.Optimizer] = None
+        self._final_version: int | None = None
+        self._optimizer: ml_pb2.Optimizer | None = None
         """That of the job, if it had one when this attempt began."""
-        self._stored_here: Dict[int, str] = {}
+        self._stored_here: dict[int, str] = {}
         """By shard: the artifact of its newest state, if the worker has failed to keep that."""
         self._final_stored_here = ""
         """The same for the state behind a loop."""
-        self._model_digests: Dict[int, bytes] = {}
+        self._model_digests: dict[int, bytes] = {}
         """It has only the last model."""
         self._distrusts_state = False
         self._should_stop = False
         self._pins_shards = False
-        self._replicas: Optional[Client] = None
+        self._replicas: Client | None = None
         self._opens_models = True
         """False after this process has failed to open a sealed file."""
         self._shares_memory = sys.platform == "linux"
-        self._buffer: Optional[SharedBuffer] = None
+        self._buffer: SharedBuffer | None = None
         self.info = self._hello()
 
     def _hello(self) -> JobInfo:
@@ -153,7 +154,7 @@ class WorkerdBackend:
         )
 
     def init_model(self, file: File, rule: RoundRule) -> PushResult:
-        first: Dict[str, Any] = dict(
+        first: dict[str, Any] = dict(
             optimizer=rule.optimizer_message(),
             pins_shards=rule.pins_shards,
             digest=file.sha256(),
@@ -182,7 +183,7 @@ class WorkerdBackend:
         if self.needs_frozen(name):
             artifacts.put(self._client(), name, file, "checkpoint")
 
-    def next_step(self) -> Optional[StepInfo]:
+    def next_step(self) -> StepInfo | None:
         if time.monotonic() > self._steps_expire_s:
             self._steps.clear()  # a trainer that has joined may have taken some
         while not self._steps:
@@ -227,7 +228,7 @@ class WorkerdBackend:
             lambda: self._ml.NextShards(request, timeout=timeout, metadata=self._metadata),
         )
 
-    def get_model(self, version: Optional[int], model_id: bytes) -> Tuple[int, Buffer]:
+    def get_model(self, version: int | None, model_id: bytes) -> tuple[int, Buffer]:
         corrupt = 0
         download = ModelDownload(version, model_id)
         while True:
@@ -303,7 +304,7 @@ class WorkerdBackend:
             self._name_state(name, artifact, is_final=False)
             self._stored_here[name.shard] = artifact
 
-    def keep_final_state(self, name: StateId, state: Optional[Snapshot]) -> None:
+    def keep_final_state(self, name: StateId, state: Snapshot | None) -> None:
         if state is not None:
             is_kept = self._give_to_worker(name, state, is_final=True)
             self._final_stored_here = "" if is_kept else self.put_state(state, name.shard)
@@ -328,7 +329,7 @@ class WorkerdBackend:
     def _send_state(self, name: StateId, state: Snapshot, is_final: bool) -> None:
         """Lends the state's files to the worker, or copies them if it can't open them."""
 
-        def send(parts: Iterable[Union[Snapshot, Location]]) -> None:
+        def send(parts: Iterable[Snapshot | Location]) -> None:
             messages = _state_messages(name, len(state), is_final, parts)
             timeout = _stream_timeout(len(state))
             self._task.KeepState(messages, timeout=timeout, metadata=self._metadata)
@@ -364,7 +365,7 @@ class WorkerdBackend:
             artifact = self._ask("AwaitState", request).artifact
         return artifact
 
-    def get_held_state(self, name: StateId) -> Optional[Snapshot]:
+    def get_held_state(self, name: StateId) -> Snapshot | None:
         deadline_s = time.monotonic() + STATE_COPY_WAIT_S
         wanted = _id_message(name)
         with tempfile.TemporaryFile() as file:
@@ -440,7 +441,7 @@ class WorkerdBackend:
         return bytes(ack.digest)
 
     def push(self, step: StepInfo, raw: RawGradient, gradient: GradientInfo) -> PushResult:
-        first: Dict[str, Any] = dict(
+        first: dict[str, Any] = dict(
             round=step.round,
             shard=step.shard,
             weight=gradient.weight,
@@ -476,7 +477,7 @@ class WorkerdBackend:
         return _push_result(ack)
 
     def _send_gradient(
-        self, raw: RawGradient, first: Dict[str, Any], is_replay: bool = False
+        self, raw: RawGradient, first: dict[str, Any], is_replay: bool = False
     ) -> ml_pb2.Ack:
         """Sends the values in shared memory if it can, and otherwise in a stream."""
         copy = self._share(raw.file)
@@ -491,7 +492,7 @@ class WorkerdBackend:
                 return ack
         return self._call("SendGradients", partial(self._send_stream, raw.file, first))
 
-    def _share(self, file: File) -> Optional[SharedCopy]:
+    def _share(self, file: File) -> SharedCopy | None:
         """Returns None if the file must be streamed."""
         if not self._shares_memory or len(file) <= ONE_CHUNK_BYTES_MAX:
             return None
@@ -511,7 +512,7 @@ class WorkerdBackend:
         self._shares_memory = False
         self._buffer = None
 
-    def _send_location(self, copy: SharedCopy, first: Dict[str, Any]) -> Optional[ml_pb2.Ack]:
+    def _send_location(self, copy: SharedCopy, first: dict[str, Any]) -> ml_pb2.Ack | None:
         """Returns None if workerd can't open the shared memory."""
         chunk = ml_pb2.GradientChunk(total_bytes=len(copy), **first)
         metadata = (*self._metadata, (_FILE_KEY, copy.buffer.location))
@@ -525,7 +526,7 @@ class WorkerdBackend:
             self._stop_sharing(error)
             return None
 
-    def _send_stream(self, file: File, first: Dict[str, Any]) -> ml_pb2.Ack:
+    def _send_stream(self, file: File, first: dict[str, Any]) -> ml_pb2.Ack:
         chunks = self._chunks(ml_pb2.GradientChunk, file, first)
         timeout = _stream_timeout(len(file))
         if len(file) <= ONE_CHUNK_BYTES_MAX:
@@ -533,7 +534,7 @@ class WorkerdBackend:
             return self._send_one_chunk(chunk, timeout=timeout, metadata=self._metadata)
         return self._ml.SendGradients(chunks, timeout=timeout, metadata=self._metadata)
 
-    def _chunks(self, message: Callable[..., T], file: File, first: Dict[str, Any]) -> Iterator[T]:
+    def _chunks(self, message: Callable[..., T], file: File, first: dict[str, Any]) -> Iterator[T]:
         """Splits a file into messages. Only the first one has the fields `first` and the size."""
         head = dict(
             first, job_id=self.info.job_id, task_id=self.info.task_id, total_bytes=len(file)
@@ -548,7 +549,7 @@ class WorkerdBackend:
             )
             offset += len(data)
 
-    def final_version(self) -> Optional[int]:
+    def final_version(self) -> int | None:
         return self._final_version
 
     def stop(self) -> None:
@@ -671,7 +672,7 @@ def _id_message(name: StateId) -> ml_pb2.StateId:
     )
 
 
-def _if_intact(state: Snapshot, blake3: bytes) -> Optional[Snapshot]:
+def _if_intact(state: Snapshot, blake3: bytes) -> Snapshot | None:
     if state.blake3() == blake3:
         return state
     _log.warning("a worker's copy of a state has another digest, so its steps are replayed")
@@ -679,7 +680,7 @@ def _if_intact(state: Snapshot, blake3: bytes) -> Optional[Snapshot]:
 
 
 def _state_messages(
-    name: StateId, total_bytes: int, is_final: bool, parts: Iterable[Union[Snapshot, Location]]
+    name: StateId, total_bytes: int, is_final: bool, parts: Iterable[Snapshot | Location]
 ) -> Iterator[workerd_pb2.StatePart]:
     yield workerd_pb2.StatePart(
         id=_id_message(name), total_bytes=total_bytes, is_final=is_final, blake3=name.blake3
@@ -711,7 +712,7 @@ def _file_location(metadata: Any) -> str:
     return next((str(value) for key, value in metadata or () if key == _FILE_KEY), "")
 
 
-def parse_config(text: str) -> Dict[str, Any]:
+def parse_config(text: str) -> dict[str, Any]:
     """Parses the job's configuration, a JSON object. An empty text has none. Raises
     RaftgridError."""
     if not text.strip():

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, List, Mapping, Optional, Union
+from typing import Any
 
 from .._client import artifacts
 from .._common.limits import CLIENT_TIMEOUT_S
@@ -16,7 +17,7 @@ from ._find_cluster import find_cluster
 from ._job_handle import JobHandle
 from ._job_status import JobStatus, status_of
 
-StrPath = Union[str, "os.PathLike[str]"]
+StrPath = str | os.PathLike[str]
 
 
 class Client:
@@ -37,7 +38,7 @@ class Client:
         self,
         access: StrPath = "",
         *,
-        endpoints: Optional[str] = None,
+        endpoints: str | None = None,
         timeout_s: float = CLIENT_TIMEOUT_S,
     ) -> None:
         self.connection = Connection(find_cluster(os.fspath(access), endpoints), timeout_s)
@@ -55,10 +56,10 @@ class Client:
 
     def submit(
         self,
-        job: Union[StrPath, Mapping[str, Any]],
+        job: StrPath | Mapping[str, Any],
         *,
-        name: Optional[str] = None,
-        settings: Optional[Mapping[str, Any]] = None,
+        name: str | None = None,
+        settings: Mapping[str, Any] | None = None,
     ) -> JobHandle:
         """Submits a job of any type, and uploads its folder and its inputs.
 
@@ -90,7 +91,7 @@ class Client:
         shards: int,
         trainers: int,
         rounds: int,
-        task: Optional[Mapping[str, Any]] = None,
+        task: Mapping[str, Any] | None = None,
         **train: Any,
     ) -> JobHandle:
         """Like `submit`, for a training. The trainers get the folder of the script.
@@ -111,7 +112,7 @@ class Client:
         self.connection.job(name)
         return JobHandle(self.connection, name)
 
-    def jobs(self) -> List[JobStatus]:
+    def jobs(self) -> list[JobStatus]:
         """Lists the jobs, oldest first. It doesn't count the elements of arrays."""
         request = job_pb2.ListJobsRequest(limit=PAGE_ROWS_MAX, with_waiting=True)
         pages = self.connection.pages(JOBS, "List", request)

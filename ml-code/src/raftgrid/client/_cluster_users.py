@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Callable, Dict, Sequence
+from collections.abc import Callable, Sequence
 
-_endpoints_of: Dict[Callable[[], None], Sequence[str]] = {}
+_endpoints_of: dict[Callable[[], None], Sequence[str]] = {}
 
 
 def add(on_stop: Callable[[], None], endpoints: Sequence[str]) -> None:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any, Iterator, List, Optional
+from collections.abc import Iterator
+from typing import Any
 
 import grpc
 
@@ -23,7 +24,7 @@ _NODES = Service(task_pb2, "NodeService")
 _SHARED_GROUP = "shared"
 
 
-def status_code(refusal: Refused) -> Optional[grpc.StatusCode]:
+def status_code(refusal: Refused) -> grpc.StatusCode | None:
     """Returns the code with which a replica has refused a call of `Connection.call`."""
     error = refusal.__context__
     return error.code() if isinstance(error, grpc.RpcError) else None
@@ -71,7 +72,7 @@ class Connection:
                 return
             request.page_token = page.next_page_token
 
-    def nodes(self) -> List[types_pb2.Node]:
+    def nodes(self) -> list[types_pb2.Node]:
         pages = self.pages(_NODES, "ListNodes", task_pb2.ListNodesRequest())
         return [node for page in pages for node in page.nodes]
 
@@ -79,7 +80,7 @@ class Connection:
         """Returns the slots of all nodes."""
         return sum(node.capacity.slots for node in self.nodes())
 
-    def tasks(self, job: str) -> List[types_pb2.Task]:
+    def tasks(self, job: str) -> list[types_pb2.Task]:
         """Returns all tasks of a job, the oldest first."""
         request = task_pb2.ListTasksRequest(job_id=job, limit=PAGE_ROWS_MAX)
         return [task for page in self.pages(TASKS, "ListTasks", request) for task in page.tasks]

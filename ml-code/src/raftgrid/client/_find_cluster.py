@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from typing import Optional
 
 from .._client.access_file import Access, find_access, given_endpoints
 from ..errors import Unavailable
@@ -13,7 +12,7 @@ _DEV_STATE = ".raftgrid-dev/dev.json"
 
 
 def find_cluster(
-    access: str = "", endpoints: Optional[str] = None, default_endpoint: str = ""
+    access: str = "", endpoints: str | None = None, default_endpoint: str = ""
 ) -> Access:
     """Returns the cluster that gridctl would call. docs/reference/gridctl.md has the order of the
     sources.

@@ -12,8 +12,10 @@ import itertools
 import os
 import re
 import subprocess
+from collections.abc import Iterable
 from pathlib import Path
-from typing import FrozenSet, Iterable, List, NamedTuple, Optional, Pattern, Tuple
+from re import Pattern
+from typing import NamedTuple
 
 from .._generated.packing_rules import IGNORE_FILE
 from ..errors import Refused
@@ -42,7 +44,7 @@ class RuleFile:
         self._root = root
         self._rules = [rule for rule in map(_to_rule, lines) if rule is not None]
 
-    def ignores(self, path: Path, is_folder: bool) -> Optional[bool]:
+    def ignores(self, path: Path, is_folder: bool) -> bool | None:
         """Returns False if a rule with `!` names the path, and None if no rule does. Rules for the
         folders above the path don't count."""
         if not self._rules:
@@ -80,11 +82,11 @@ class OwnRules(RuleFile):
 class IgnoreRules(NamedTuple):
     """All rules for the entries of one folder. The file that is nearest to the folder is first."""
 
-    ours: Tuple[OwnRules, ...] = ()
-    of_git: Tuple[RuleFile, ...] = ()
+    ours: tuple[OwnRules, ...] = ()
+    of_git: tuple[RuleFile, ...] = ()
     """Empty outside of a repository."""
-    tracked: FrozenSet[Path] = frozenset()
-    tracked_folders: FrozenSet[Path] = frozenset()
+    tracked: frozenset[Path] = frozenset()
+    tracked_folders: frozenset[Path] = frozenset()
     """The folders above the `tracked` files."""
     verdict: Verdict = Verdict.TRAVELS
     """That of the folder itself."""
@@ -122,7 +124,7 @@ class IgnoreRules(NamedTuple):
         return self._replace(tracked=tracked, tracked_folders=folders)
 
     def judge(self, path: Path, is_folder: bool) -> Verdict:
-        def is_ignored_by(files: Iterable[RuleFile]) -> Optional[bool]:
+        def is_ignored_by(files: Iterable[RuleFile]) -> bool | None:
             answers = (file.ignores(path, is_folder) for file in files)
             return next((answer for answer in answers if answer is not None), None)
 
@@ -147,7 +149,7 @@ class IgnoreRules(NamedTuple):
         )
 
 
-def _tracked_files(folder: Path) -> FrozenSet[Path]:
+def _tracked_files(folder: Path) -> frozenset[Path]:
     """Without the program git, only the patterns count."""
     # A repository's settings could name a program as the monitor.
     command = ["git", "-c", "core.fsmonitor=", "ls-files", "-z"]
@@ -185,7 +187,7 @@ def _text_of(path: Path) -> str:
         return ""
 
 
-def _to_rule(line: str) -> Optional[_Rule]:
+def _to_rule(line: str) -> _Rule | None:
     """Returns None for a comment, and for a line that is empty or invalid."""
     if not line.endswith("\\ "):
         line = line.rstrip()
@@ -195,7 +197,7 @@ def _to_rule(line: str) -> Optional[_Rule]:
     glob = line.removeprefix("!")
     needs_folder = glob.endswith("/")
     glob = glob.removesuffix("/")
-    parts: List[str] = [] if "/" in glob else ["(?:.*/)?"]
+    parts: list[str] = [] if "/" in glob else ["(?:.*/)?"]
     parts += map(_to_expression, _TOKEN.findall(glob.removeprefix("/")))
     try:
         return _Rule(re.compile("".join(parts), re.DOTALL), is_exception, needs_folder)

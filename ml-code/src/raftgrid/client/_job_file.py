@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Iterable, Mapping
 from pathlib import Path, PurePath
-from typing import Any, Dict, Iterable, List, Mapping, NamedTuple, Optional
+from typing import Any, NamedTuple
 
 import tomli_w
 
@@ -24,11 +25,11 @@ class JobFile(NamedTuple):
     """A job before its files are uploaded."""
 
     spec: job_pb2.JobSpec
-    folder: Optional[Path]
+    folder: Path | None
     """The folder that the tasks get."""
-    needed: List[Path]
+    needed: list[Path]
     """Files of the folder that travel even if they are ignored."""
-    inputs: List[Path]
+    inputs: list[Path]
 
 
 def read_file(connection: Connection, path: Path, settings: Mapping[str, Any]) -> JobFile:
@@ -43,7 +44,7 @@ def read_file(connection: Connection, path: Path, settings: Mapping[str, Any]) -
 
 
 def read_dict(
-    connection: Connection, job: Mapping[str, Any], settings: Optional[Mapping[str, Any]] = None
+    connection: Connection, job: Mapping[str, Any], settings: Mapping[str, Any] | None = None
 ) -> JobFile:
     """Like `read_file`. Relative paths begin at the current folder."""
     return _read(connection, tomli_w.dumps(plain(job)), Path.cwd(), settings or {})
@@ -74,7 +75,7 @@ def _read(connection: Connection, text: str, folder: Path, settings: Mapping[str
     )
 
 
-def _project_files(paths: Iterable[str]) -> Dict[str, str]:
+def _project_files(paths: Iterable[str]) -> dict[str, str]:
     """Returns the texts of those that exist. A huge one is sent empty, and so isn't checked."""
     texts = {}
     for wire_path in paths:

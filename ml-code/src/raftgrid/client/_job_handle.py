@@ -7,8 +7,9 @@ import math
 import os
 import time
 import warnings
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Dict, Iterator, List, Mapping, Optional, Sequence, Union
+from typing import Any
 
 from tqdm import tqdm
 
@@ -138,12 +139,12 @@ class JobHandle:
         the job ends."""
         return JobLog(self._connection, self.name, follow).lines()
 
-    def results(self) -> List[Dict[str, Any]]:
+    def results(self) -> list[dict[str, Any]]:
         """Returns each element of a sweep or array, with its `parameters`, `status` and
         `results`."""
         return _reports.element_results(self._connection, self.name)
 
-    def audit(self) -> Dict[str, Any]:
+    def audit(self) -> dict[str, Any]:
         """Returns a replica's audit of a training, with fields such as `accepted`, `lost` and
         `reproducible`. Raises Refused if the audit fails.
 
@@ -180,9 +181,9 @@ class JobHandle:
     def resume(
         self,
         *,
-        rounds: Optional[int] = None,
-        from_round: Optional[int] = None,
-        folder: Union[str, os.PathLike[str], None] = None,
+        rounds: int | None = None,
+        from_round: int | None = None,
+        folder: str | os.PathLike[str] | None = None,
         args: Sequence[str] = (),
     ) -> JobHandle:
         """Continues a paused job, a training that has ended, or a pipeline at its failed steps.
@@ -232,10 +233,10 @@ class JobHandle:
         self,
         name: str,
         *,
-        from_round: Optional[int] = None,
-        rounds: Optional[int] = None,
-        config: Optional[Mapping[str, Any]] = None,
-        args: Optional[Sequence[str]] = None,
+        from_round: int | None = None,
+        rounds: int | None = None,
+        config: Mapping[str, Any] | None = None,
+        args: Sequence[str] | None = None,
     ) -> JobHandle:
         """Starts another training at a kept round of this one, with the same code and all its
         states.

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass
-from datetime import datetime, timezone
-from typing import Any, Dict, NamedTuple, Optional, Tuple
+from datetime import UTC, datetime
+from typing import Any, NamedTuple
 
 from .._generated import job_pb2
 from .._generated.wire_limits import ROUNDS_MAX
@@ -25,16 +25,16 @@ class JobStatus:
     """Committed rounds of a training, or ended elements of an array or sweep. 0 for other jobs."""
     total: int
     """All of these rounds or elements."""
-    metrics: Dict[str, Any]
+    metrics: dict[str, Any]
     """The metrics of the newest round."""
     result: Any
     """What the script has passed to `job.result`, or None."""
     model_sha256: str
     """The hash of the newest model, in hexadecimal digits, or ""."""
-    kept_rounds: Tuple[int, ...]
+    kept_rounds: tuple[int, ...]
     """The rounds at which `branch` and `resume` can begin."""
     created_at: datetime
-    finished_at: Optional[datetime]
+    finished_at: datetime | None
 
     @property
     def has_ended(self) -> bool:
@@ -46,7 +46,7 @@ class Round(NamedTuple):
 
     number: int
     """From 1."""
-    metrics: Dict[str, float]
+    metrics: dict[str, float]
     """The weighted means of what its trainers have reported."""
     committed_at: datetime
 
@@ -87,4 +87,4 @@ def round_of(summary: job_pb2.RoundSummary) -> Round:
 
 
 def _time(unix_ms: int) -> datetime:
-    return datetime.fromtimestamp(unix_ms / 1000, timezone.utc)
+    return datetime.fromtimestamp(unix_ms / 1000, UTC)

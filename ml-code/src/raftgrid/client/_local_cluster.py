@@ -7,8 +7,9 @@ import os
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Iterator, Optional
+from typing import Any
 
 from . import _cluster_users, _gridctl
 from ._client import Client, StrPath
@@ -47,7 +48,7 @@ class LocalCluster(Client):
 
 @contextlib.contextmanager
 def local_cluster(
-    *, replicas: int = 3, workers: int = 3, slots: int = 2, folder: Optional[StrPath] = None
+    *, replicas: int = 3, workers: int = 3, slots: int = 2, folder: StrPath | None = None
 ) -> Iterator[LocalCluster]:
     """Runs a cluster until the block or this process ends. Its workers use this interpreter.
 

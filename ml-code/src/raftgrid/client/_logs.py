@@ -5,7 +5,8 @@ from __future__ import annotations
 import queue
 import threading
 import time
-from typing import Any, Callable, Iterator, List, Set, Union
+from collections.abc import Callable, Iterator
+from typing import Any
 
 import grpc
 
@@ -30,12 +31,12 @@ class JobLog:
         self._connection = connection
         self._job = job
         self._follow = follow
-        self._events: queue.Queue[Union[LogLine, Exception, None]] = queue.Queue(LOG_LINES_BUFFERED)
+        self._events: queue.Queue[LogLine | Exception | None] = queue.Queue(LOG_LINES_BUFFERED)
         """None says that a reader has ended."""
-        self._seen: Set[str] = set()
-        self._unread: List[str] = []
+        self._seen: set[str] = set()
+        self._unread: list[str] = []
         self._reader_count = 0
-        self._streams: Set[Any] = set()
+        self._streams: set[Any] = set()
         self._is_abandoned = False
 
     def lines(self) -> Iterator[LogLine]:
@@ -76,7 +77,7 @@ class JobLog:
         except NotFound:
             return False
 
-    def _next_lines(self) -> List[LogLine]:
+    def _next_lines(self) -> list[LogLine]:
         while self._unread and self._reader_count < LOG_READERS_MAX:
             self._reader_count += 1
             threading.Thread(target=self._read, args=[self._unread.pop(0)], daemon=True).start()
@@ -104,7 +105,7 @@ class JobLog:
         except _Abandoned:
             pass
 
-    def _put(self, event: Union[LogLine, Exception, None]) -> None:
+    def _put(self, event: LogLine | Exception | None) -> None:
         while not self._is_abandoned:
             try:
                 return self._events.put(event, timeout=JOB_POLL_S)
@@ -117,7 +118,7 @@ class _TaskLog:
     """The logs of one task. After a broken connection, it continues at the same byte."""
 
     def __init__(
-        self, task: str, follow: bool, streams: Set[Any], put: Callable[[LogLine], None]
+        self, task: str, follow: bool, streams: set[Any], put: Callable[[LogLine], None]
     ) -> None:
         self._request = task_pb2.StreamLogsRequest(
             task_id=task, follow=follow, attempt=1, later_attempts=True
@@ -173,5 +174,5 @@ class _TaskLog:
             self._emit(self._unfinished_line)
             self._unfinished_line.clear()
 
-    def _emit(self, line: Union[bytes, bytearray]) -> None:
+    def _emit(self, line: bytes | bytearray) -> None:
         self._put(LogLine(self._request.task_id, line.decode(errors="replace").rstrip("\r")))

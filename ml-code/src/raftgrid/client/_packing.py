@@ -10,9 +10,10 @@ import os
 import stat
 import tarfile
 from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import IO, Dict, Iterable, List, Mapping, Sequence, Tuple
+from typing import IO
 
 from .._generated import packing_rules as rules
 from ..errors import Refused
@@ -25,9 +26,9 @@ _LARGEST_NAMED = 3
 class Content:
     """The part of a folder that travels."""
 
-    entries: Dict[str, Path] = field(default_factory=dict)
+    entries: dict[str, Path] = field(default_factory=dict)
     """Files and folders, by their names in the tar file."""
-    left_out: List[str] = field(default_factory=list)
+    left_out: list[str] = field(default_factory=list)
     """The names of all other entries."""
 
 
@@ -64,7 +65,7 @@ class _BundleWalk:
     def run(self) -> None:
         self._visit(self._root, IgnoreRules.of(self._root), ())
 
-    def _visit(self, folder: Path, ignore_rules: IgnoreRules, above: Tuple[Path, ...]) -> None:
+    def _visit(self, folder: Path, ignore_rules: IgnoreRules, above: tuple[Path, ...]) -> None:
         """`above` has the real paths of the folders on the way, to which no link may return."""
         above = (*above, folder.resolve())
         for path in sorted(folder.iterdir()):
@@ -75,7 +76,7 @@ class _BundleWalk:
             else:
                 self.content.left_out.append(name)
 
-    def _add(self, path: Path, ignore_rules: IgnoreRules, above: Tuple[Path, ...]) -> bool:
+    def _add(self, path: Path, ignore_rules: IgnoreRules, above: tuple[Path, ...]) -> bool:
         """Adds the content of a folder, and returns whether the path travels. An ignored folder
         only does if something in it does."""
         is_folder = os.path.isdir(path)
@@ -121,7 +122,7 @@ class _BundleWalk:
         )
 
 
-def files_with_endings(folder: Path, endings: Tuple[str, ...]) -> List[Path]:
+def files_with_endings(folder: Path, endings: tuple[str, ...]) -> list[Path]:
     """Returns such files below a folder, even if git ignores them. It leaves out those that are
     generated, or named in a `.raftgridignore`."""
     found = []
@@ -205,5 +206,5 @@ def write_tar(entries: Mapping[str, Path], target: IO[bytes]) -> None:
                 raise OSError(f"{entries[name]} is no file or folder")
 
 
-def _in_tree_order(names: Iterable[str]) -> List[str]:
+def _in_tree_order(names: Iterable[str]) -> list[str]:
     return sorted(names, key=lambda name: name.split("/"))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
-from typing import Any, Dict, List
+from typing import Any
 
 from .._generated import job_pb2, task_pb2, types_pb2
 from ..errors import NotFound, Refused
@@ -50,7 +50,7 @@ def _round_reason(open_round: job_pb2.OpenRound) -> str:
     return f"round {open_round.round + 1} has {gradients}; it waits for {awaited}"
 
 
-def element_results(connection: Connection, name: str) -> List[Dict[str, Any]]:
+def element_results(connection: Connection, name: str) -> list[dict[str, Any]]:
     if not connection.job(name).job.HasField("elements"):
         raise Refused(f"job {name} is no sweep or array; try: job.status().result")
     # A retried element has several tasks. The newest one counts.
@@ -58,7 +58,7 @@ def element_results(connection: Connection, name: str) -> List[Dict[str, Any]]:
     return [_element(connection, tasks[index]) for index in sorted(tasks)]
 
 
-def _element(connection: Connection, task: types_pb2.Task) -> Dict[str, Any]:
+def _element(connection: Connection, task: types_pb2.Task) -> dict[str, Any]:
     status = types_pb2.TaskStatus.Name(task.status).lower()
     results = _fields(task.result_data)
     if task.train:
@@ -71,7 +71,7 @@ def _element(connection: Connection, task: types_pb2.Task) -> Dict[str, Any]:
     return dict(element=task.task_id, status=status, parameters=parameters, results=results)
 
 
-def _fields(text: str) -> Dict[str, Any]:
+def _fields(text: str) -> dict[str, Any]:
     value = _json_or_text(text or "{}")
     if not isinstance(value, dict):
         return {"result": value}
@@ -85,7 +85,7 @@ def _json_or_text(text: str) -> Any:
         return text
 
 
-def audit(connection: Connection, name: str) -> Dict[str, Any]:
+def audit(connection: Connection, name: str) -> dict[str, Any]:
     response = connection.call(JOBS, "Audit", job_pb2.AuditJobRequest(job_id=name))
     if not response.is_train_job:
         raise Refused(f"job {name} is no training; try: gridctl job audit {name}")

@@ -6,8 +6,8 @@ import hashlib
 import json
 import re
 import sys
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Dict, Sequence
 
 import grpc
 
@@ -97,7 +97,7 @@ def _upload_inputs(connection: Connection, job: JobFile) -> None:
         job.spec.task_data = _with_artifacts(job.spec.task_data, ids)
 
 
-def _with_artifacts(task_data: bytes, ids: Dict[Path, str]) -> bytes:
+def _with_artifacts(task_data: bytes, ids: dict[Path, str]) -> bytes:
     work = json.loads(task_data)
     inputs = work.get("inputs", {})
     for name, source in inputs.items():

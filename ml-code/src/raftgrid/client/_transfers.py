@@ -8,8 +8,8 @@ import os
 import shutil
 import sys
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Iterator, Tuple
 
 from .._client import artifacts
 from .._generated.wire_limits import CHUNK_BYTES
@@ -51,7 +51,7 @@ def upload_by_content(connection: Connection, path: Path) -> str:
 
 
 @contextlib.contextmanager
-def _open(path: Path) -> Iterator[Tuple[str, File]]:
+def _open(path: Path) -> Iterator[tuple[str, File]]:
     """Yields the kind of the artifact, and its bytes. A folder becomes a temporary tar file."""
     try:
         if path.is_dir():

@@ -7,7 +7,8 @@ import hashlib
 import threading
 import time
 from collections import Counter
-from typing import Dict, NamedTuple, Optional, Sequence, Set
+from collections.abc import Sequence
+from typing import NamedTuple
 
 from .._common.limits import ARGUMENT_UNUSED_S, BLOB_BYTES_MIN
 from ..errors import RaftgridError
@@ -37,13 +38,13 @@ class Arguments:
         self._blobs = blobs
         self._transferring = threading.Lock()
         """Guards `_stored`, and is held during uploads and deletions. Take it first."""
-        self._stored: Set[str] = set()
+        self._stored: set[str] = set()
         self._counting = threading.Lock()
         self._references: Counter[str] = Counter()
-        self._unused_since: Dict[str, float] = {}
-        self._timer: Optional[threading.Timer] = None
+        self._unused_since: dict[str, float] = {}
+        self._timer: threading.Timer | None = None
 
-    def put(self, buffers: Sequence[memoryview], modules: Optional[Blob] = None) -> Call:
+    def put(self, buffers: Sequence[memoryview], modules: Blob | None = None) -> Call:
         """Returns a call without a key. It uploads and holds its modules and its large pieces."""
         parts = [bytes(data) if len(data) < BLOB_BYTES_MIN else Blob.of(data) for data in buffers]
         pieces = tuple(part.name if isinstance(part, Blob) else part for part in parts)

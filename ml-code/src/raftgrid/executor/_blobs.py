@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from typing import IO, List
+from typing import IO
 
 from .._client import artifacts
 from .._client.control_plane import Client
@@ -51,7 +51,7 @@ class Blobs:
     def delete(self, name: str) -> None:
         artifacts.delete(self._client, self.prefix + name)
 
-    def names(self) -> List[str]:
+    def names(self) -> list[str]:
         return [it.removeprefix(self.prefix) for it in artifacts.names(self._client, self.prefix)]
 
     def delete_all(self) -> None:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 import tempfile
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Dict, Sequence
 
 from .._common.limits import BLOB_CACHE_BYTES_MAX
 from ..errors import NotFound
@@ -18,7 +18,7 @@ class Downloads:
     def __init__(self, blobs: Blobs) -> None:
         self._blobs = blobs
         self._folder = Path(tempfile.mkdtemp())
-        self._sizes: Dict[str, int] = {}
+        self._sizes: dict[str, int] = {}
         """The blob that was used last comes last."""
 
     def has_all(self, names: Sequence[str]) -> bool:

@@ -12,8 +12,9 @@ import re
 import secrets
 import threading
 from collections import Counter
+from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, Callable, Dict, NamedTuple, Optional, Tuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from .._client.control_plane import check_process
 from .._common.limits import EXECUTOR_NAME_MAX, RUNNERS_MAX
@@ -74,12 +75,12 @@ class Executor(concurrent.futures.Executor):
 
     def __init__(
         self,
-        name: Optional[str] = None,
+        name: str | None = None,
         *,
-        client: Optional[Client] = None,
-        max_workers: Optional[int] = None,
-        folder: Optional[StrPath] = None,
-        run_timeout_s: Optional[float] = None,
+        client: Client | None = None,
+        max_workers: int | None = None,
+        folder: StrPath | None = None,
+        run_timeout_s: float | None = None,
         **task: Any,
     ) -> None:
         _check_arguments(name, max_workers, folder)
@@ -99,7 +100,7 @@ class Executor(concurrent.futures.Executor):
         defaults = _Options(PoolSpec({}, path, "", python_version()), None, math.inf)
         view = View(self._submit, self._folders, self.max_workers, defaults)
         self._view = view.options(run_timeout_s=run_timeout_s, **task)
-        self._modules: Dict[str, LocalModules] = {}
+        self._modules: dict[str, LocalModules] = {}
         """By the digest of the folder's newest copy."""
         self._lock = threading.RLock()
         self._closing = threading.Lock()
@@ -109,9 +110,9 @@ class Executor(concurrent.futures.Executor):
         self._is_shut_down = False
         self._is_closed = False
         self._process_id = os.getpid()
-        self._pools: Dict[str, Pool] = {}
+        self._pools: dict[str, Pool] = {}
         self._counts: Counter[str] = Counter()
-        self._futures: Dict[str, CallFuture[Any]] = {}
+        self._futures: dict[str, CallFuture[Any]] = {}
         for _, value in self._keys.items("specs/"):
             self._pool(value.data.decode())
         atexit.register(self._at_exit)
@@ -130,7 +131,7 @@ class Executor(concurrent.futures.Executor):
         return self._view.submit(fn, *args, **kwargs)
 
     def options(
-        self, *, key: Optional[str] = None, run_timeout_s: Optional[float] = None, **task: Any
+        self, *, key: str | None = None, run_timeout_s: float | None = None, **task: Any
     ) -> View:
         """Returns a view that submits with other options.
 
@@ -142,7 +143,7 @@ class Executor(concurrent.futures.Executor):
         """
         return self._view.options(key=key, run_timeout_s=run_timeout_s, **task)
 
-    def futures(self) -> Dict[str, CallFuture[Any]]:
+    def futures(self) -> dict[str, CallFuture[Any]]:
         """Returns the futures of all calls of an executor with a name, by key. It includes earlier
         runs."""
         with self._lock:
@@ -280,7 +281,7 @@ class Executor(concurrent.futures.Executor):
                 "script writes in .raftgridignore"
             )
 
-    def _best_earlier(self, key: str, wanted: Optional[Pool]) -> Tuple[Pool, int, str]:
+    def _best_earlier(self, key: str, wanted: Pool | None) -> tuple[Pool, int, str]:
         """Returns the pool, number and state of the earlier call that has come furthest."""
         found = [
             (it, it.earlier[key], it.state_of(it.earlier[key]))
@@ -341,7 +342,7 @@ class Executor(concurrent.futures.Executor):
 
     def _find_call(
         self, options: _Options, invocation: Invocation, modules: Modules, pool: Pool
-    ) -> Tuple[str, Optional[CallFuture[Any]]]:
+    ) -> tuple[str, CallFuture[Any] | None]:
         """Returns the key of a call with a name, and its future if it needs no new one."""
         identity = (*modules.identity, *_packages.versions(modules.installed))
         code = (options.spec.files, options.spec.environment, identity)
@@ -363,7 +364,7 @@ class Executor(concurrent.futures.Executor):
                 raise ValueError(f"another call has the key {key!r}; try: a key for each call")
             return key, self._earlier_future(key, pool)
 
-    def _earlier_future(self, key: str, wanted: Pool) -> Optional[CallFuture[Any]]:
+    def _earlier_future(self, key: str, wanted: Pool) -> CallFuture[Any] | None:
         """Returns None if the call must be submitted."""
         if key in self._futures:
             return None if _must_run_again(self._futures[key]) else self._futures[key]
@@ -380,9 +381,7 @@ class Executor(concurrent.futures.Executor):
         return None if _must_run_again(future) else future
 
 
-def _check_arguments(
-    name: Optional[str], max_workers: Optional[int], folder: Optional[StrPath]
-) -> None:
+def _check_arguments(name: str | None, max_workers: int | None, folder: StrPath | None) -> None:
     if isinstance(name, int):
         raise ValueError(f"the first argument is a name; try: Executor(max_workers={name})")
     if name is not None and not re.fullmatch(
@@ -404,7 +403,7 @@ def _must_run_again(future: Future[Any]) -> bool:
 
 class _Options(NamedTuple):
     spec: PoolSpec
-    key: Optional[str]
+    key: str | None
     timeout_s: float
 
 
@@ -424,7 +423,7 @@ class View(concurrent.futures.Executor):
         self.chosen = chosen
         self.spec_text = json.dumps(chosen.spec, sort_keys=True)
 
-    def refresh(self) -> Optional[str]:
+    def refresh(self) -> str | None:
         """Takes the newest copy of the folder. Returns the earlier `spec_text` if that differs."""
         spec = self.chosen.spec.with_newest_files(self._folders)
         if spec.files == self.chosen.spec.files:
@@ -439,7 +438,7 @@ class View(concurrent.futures.Executor):
         return self._submit(self, (fn, args, kwargs))
 
     def options(
-        self, *, key: Optional[str] = None, run_timeout_s: Optional[float] = None, **task: Any
+        self, *, key: str | None = None, run_timeout_s: float | None = None, **task: Any
     ) -> View:
         """Like `Executor.options`. It keeps the other options of this view."""
         if key is not None and ("#" in key or not key):

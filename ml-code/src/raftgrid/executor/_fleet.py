@@ -7,7 +7,6 @@ import os
 import secrets
 import time
 from pathlib import Path
-from typing import Dict, List, Optional, Set
 
 from .._client.control_plane import request_id
 from .._common.limits import UNFIT_NODES_MAX, WAITING_NOTICE_S
@@ -55,15 +54,15 @@ class Fleet:
         self._folders = folders
         self._heartbeat = heartbeat
         self._blob_prefix = blob_prefix
-        self._own_jobs: Set[str] = set()
-        self._seen_failures: Set[str] = set()
-        self._unfit: Dict[str, str] = {}
+        self._own_jobs: set[str] = set()
+        self._seen_failures: set[str] = set()
+        self._unfit: dict[str, str] = {}
         """Why a runner has failed on a node, by node."""
-        self._waiting_since: Optional[float] = None
+        self._waiting_since: float | None = None
         """Since when runners wait for nodes, while none has one."""
         self._has_warned = False
 
-    def check(self, max_workers: int) -> Optional[str]:
+    def check(self, max_workers: int) -> str | None:
         """Starts the runners that are missing. Returns the reason if no runner can run the waiting
         calls."""
         self._heartbeat.keep_beating()
@@ -82,13 +81,13 @@ class Fleet:
             return "a user has cancelled the job of the runners"
         return self._scale(live, max_workers)
 
-    def _recover_claims(self, jobs: List[job_pb2.GetJobResponse]) -> None:
+    def _recover_claims(self, jobs: list[job_pb2.GetJobResponse]) -> None:
         placed = {task.task_id for job in jobs for task in job.tasks if task.status in _PLACED}
         for task_id, claim in self._store.last_work_queue().claims.items():
             if task_id not in placed:
                 self._recover(task_id, claim)
 
-    def _scale(self, live: Dict[str, job_pb2.GetJobResponse], max_workers: int) -> Optional[str]:
+    def _scale(self, live: dict[str, job_pb2.GetJobResponse], max_workers: int) -> str | None:
         """Adds runners, unless they have failed on too many nodes or on all that fit."""
         waiting = sum(it.job.elements.waiting for it in live.values())
         running = sum(it.job.elements.running for it in live.values())
@@ -111,7 +110,7 @@ class Fleet:
         self._unfit.clear()
         return f"no worker can run the call: on node {node}, {reason}"
 
-    def _start_missing(self, existing: int, max_workers: int) -> Optional[str]:
+    def _start_missing(self, existing: int, max_workers: int) -> str | None:
         work_queue = self._store.work_queue()
         missing = min(max_workers, work_queue.open_count()) - existing
         if not work_queue.waiting or missing <= 0:
@@ -133,7 +132,7 @@ class Fleet:
             jobs = {name: self._job(name) for name in work_queue.jobs}
             self.cancel_jobs([name for name, job in jobs.items() if job and _only_waits(job.job)])
 
-    def cancel_jobs(self, names: List[str]) -> None:
+    def cancel_jobs(self, names: list[str]) -> None:
         for name in names:
             try:
                 self._connection.call(
@@ -143,7 +142,7 @@ class Fleet:
                 pass  # it has ended
         self._own_jobs -= set(names)
 
-    def _job(self, name: str) -> Optional[job_pb2.GetJobResponse]:
+    def _job(self, name: str) -> job_pb2.GetJobResponse | None:
         try:
             return self._connection.job(name)
         except NotFound:

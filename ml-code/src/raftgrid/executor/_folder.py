@@ -5,8 +5,8 @@ from __future__ import annotations
 import hashlib
 import threading
 import weakref
+from collections.abc import Iterable
 from pathlib import Path
-from typing import Dict, Iterable, List, Optional, Tuple
 
 from ..client._packing import bundle_content, to_tar
 
@@ -17,7 +17,7 @@ class Edits:
     def __init__(self, paths: Iterable[Path]) -> None:
         self._marks = {path: _mark(path) for path in paths}
 
-    def take(self) -> List[Path]:
+    def take(self) -> list[Path]:
         """Returns each path at most once."""
         edited = [path for path, mark in self._marks.items() if _mark(path) != mark]
         for path in edited:
@@ -55,7 +55,7 @@ class FolderCopy:
         return bool(new)
 
 
-def _without_logs(paths: Iterable[Path]) -> List[Path]:
+def _without_logs(paths: Iterable[Path]) -> list[Path]:
     """The script's own log grows all the time, and each new copy needs new runners."""
     return [path for path in paths if path.suffix not in (".log", ".out", ".err")]
 
@@ -65,7 +65,7 @@ class Folders:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._newest: Dict[Tuple[str, str], FolderCopy] = {}
+        self._newest: dict[tuple[str, str], FolderCopy] = {}
         self._by_digest: weakref.WeakValueDictionary[str, FolderCopy]
         self._by_digest = weakref.WeakValueDictionary()
 
@@ -77,7 +77,7 @@ class Folders:
                 self._by_digest[copy.digest] = copy
             return self._newest[folder, requirements]
 
-    def find(self, digest: str) -> Optional[FolderCopy]:
+    def find(self, digest: str) -> FolderCopy | None:
         """An outdated copy stays as long as a pool has it."""
         return self._by_digest.get(digest)
 
@@ -86,7 +86,7 @@ class Folders:
             self._newest = {key: it for key, it in self._newest.items() if not it.is_outdated()}
 
 
-def _mark(path: Path) -> Optional[Tuple[int, int, int]]:
+def _mark(path: Path) -> tuple[int, int, int] | None:
     try:
         status = path.stat()
     except OSError:

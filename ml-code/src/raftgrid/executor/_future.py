@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, Callable, List, Optional, TypeVar
+from typing import Any, TypeVar
 
 T = TypeVar("T")
 
@@ -13,13 +14,13 @@ class CallFuture(Future[T]):
 
     def __init__(
         self,
-        withdraw: Callable[[List[CallFuture[Any]]], None],
+        withdraw: Callable[[list[CallFuture[Any]]], None],
         stop: Callable[[CallFuture[Any]], None],
     ) -> None:
         super().__init__()
         self._withdraw = withdraw
         self._stop = stop
-        self.number: Optional[int] = None
+        self.number: int | None = None
         """None until the call is stored."""
         self.is_withdrawn = False
         self.must_stop = False
@@ -44,7 +45,7 @@ class CallFuture(Future[T]):
         """Returns False if the call is known to run or to be over."""
         return not (self.is_withdrawn or self.running() or self.done())
 
-    def complete(self, value: Any = None, error: Optional[BaseException] = None) -> None:
+    def complete(self, value: Any = None, error: BaseException | None = None) -> None:
         """Ends the future. Call it once, also for a withdrawn call: only this wakes `wait`."""
         if self.is_withdrawn:
             super().cancel()

@@ -8,7 +8,6 @@ from __future__ import annotations
 import contextlib
 import threading
 import time
-from typing import Optional
 
 from .._common.limits import CALLER_SILENT_S, HEARTBEAT_S, RUNNER_CHECK_S, RUNNER_IDLE_S
 from ..errors import RaftgridError
@@ -29,7 +28,7 @@ class Heartbeat:
         self._keys = keys
         self._value = _KEEPS_CALLS if keeps_calls else _DROPS_CALLS
         self._stopped = threading.Event()
-        self._thread: Optional[threading.Thread] = None
+        self._thread: threading.Thread | None = None
         self._needed_until = 0.0
 
     def keep_beating(self) -> None:

@@ -7,7 +7,6 @@ import functools
 import linecache
 import threading
 from types import CodeType
-from typing import FrozenSet, Set, Union
 
 _CACHED_FUNCTIONS_MAX = 4_096
 _CACHED_FILES_MAX = 64
@@ -15,7 +14,7 @@ _parsing = threading.Lock()
 """In Python 3.11 and 3.12, `ast.parse` can fail if two threads are in it."""
 
 
-def imports_of_source(source: Union[str, bytes]) -> Set[str]:
+def imports_of_source(source: str | bytes) -> set[str]:
     """Leaves out relative imports. Raises SyntaxError and ValueError."""
     names = []
     with _parsing:
@@ -29,7 +28,7 @@ def imports_of_source(source: Union[str, bytes]) -> Set[str]:
 
 
 @functools.lru_cache(_CACHED_FUNCTIONS_MAX)
-def imports_of_code(code: CodeType) -> FrozenSet[str]:
+def imports_of_code(code: CodeType) -> frozenset[str]:
     """Returns the names in a function that its file imports. Without the file, all names count."""
     names = frozenset(name.partition(".")[0] for name in code.co_names)
     # The whole file counts, because an edit may have moved the function.

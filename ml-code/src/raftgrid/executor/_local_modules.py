@@ -13,7 +13,7 @@ import sysconfig
 import threading
 from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec
 from pathlib import Path
-from typing import Any, Dict, FrozenSet, List, NamedTuple, Optional, Set, Tuple
+from typing import Any, NamedTuple
 
 from ..client._packing import bundle_content, files_with_endings, to_tar
 from ..errors import Refused
@@ -29,11 +29,11 @@ _ON_EVERY_WORKER = {"__main__", __name__.partition(".")[0]}
 class Modules(NamedTuple):
     """The local modules of a call."""
 
-    blob: Optional[Blob]
+    blob: Blob | None
     """A tar file with those that travel."""
-    identity: Tuple[Any, ...]
+    identity: tuple[Any, ...]
     """It changes with any of them."""
-    installed: FrozenSet[str]
+    installed: frozenset[str]
     """The other top-level modules that the call or these import."""
 
 
@@ -43,13 +43,13 @@ class LocalModules:
     in_folder: the files of `folder` that the runners have already.
     """
 
-    def __init__(self, in_folder: FrozenSet[Path], folder: str) -> None:
+    def __init__(self, in_folder: frozenset[Path], folder: str) -> None:
         self._in_folder = in_folder
         self._folder = Path(folder)
         self._lock = threading.Lock()
-        self._packed: Dict[FrozenSet[str], _Packed] = {}
+        self._packed: dict[frozenset[str], _Packed] = {}
 
-    def needed_by(self, names: FrozenSet[str]) -> Modules:
+    def needed_by(self, names: frozenset[str]) -> Modules:
         """Returns the local ones among these top-level modules, and all local modules that they
         import. Raises Refused."""
         with self._lock:
@@ -60,11 +60,11 @@ class LocalModules:
                 self._packed[names] = packed
             return packed.modules
 
-    def _pack(self, names: FrozenSet[str]) -> _Packed:
-        entries: Dict[str, Path] = {}
-        compiled: List[Path] = []
+    def _pack(self, names: frozenset[str]) -> _Packed:
+        entries: dict[str, Path] = {}
+        compiled: list[Path] = []
         origins = {}
-        seen: Set[str] = set()
+        seen: set[str] = set()
         unseen = set(names) - _ON_EVERY_WORKER
         while unseen:
             name = unseen.pop()
@@ -86,7 +86,7 @@ class LocalModules:
         installed = frozenset(seen - set(origins) - _ON_EVERY_WORKER)
         return _Packed(Modules(blob, (blob and blob.name, *times), installed), edits, origins)
 
-    def _is_in_folder(self, root: Path, code: List[Path]) -> bool:
+    def _is_in_folder(self, root: Path, code: list[Path]) -> bool:
         parent = root.parent.resolve()
         paths = (parent / path.relative_to(root.parent) for path in code)
         return parent == self._folder and all(path in self._in_folder for path in paths)
@@ -95,7 +95,7 @@ class LocalModules:
 class _Packed(NamedTuple):
     modules: Modules
     edits: Edits
-    origins: Dict[str, Optional[str]]
+    origins: dict[str, str | None]
     """Of the modules that are local or missing."""
 
     def is_outdated(self) -> bool:
@@ -103,12 +103,12 @@ class _Packed(NamedTuple):
         return has_moved or bool(self.edits.take())
 
 
-def _origin(name: str) -> Optional[str]:
+def _origin(name: str) -> str | None:
     spec = _find_spec(name)
     return None if spec is None else spec.origin or ""
 
 
-def _local_paths(name: str) -> List[Path]:
+def _local_paths(name: str) -> list[Path]:
     """Returns the file of a module, or the folders of a package."""
     spec = _find_spec(name)
     if spec is None or name in _ON_EVERY_WORKER:
@@ -120,7 +120,7 @@ def _local_paths(name: str) -> List[Path]:
     return [path.absolute() for path in paths if not _is_installed(path) and path.exists()]
 
 
-def _find_spec(name: str) -> Optional[ModuleSpec]:
+def _find_spec(name: str) -> ModuleSpec | None:
     """It imports nothing."""
     try:
         return importlib.util.find_spec(name)
@@ -137,7 +137,7 @@ def _standard_library() -> Path:
     return Path(sysconfig.get_path("stdlib", vars={"installed_base": sys.base_prefix})).resolve()
 
 
-def _entries_of(name: str, root: Path, code: List[Path]) -> Dict[str, Path]:
+def _entries_of(name: str, root: Path, code: list[Path]) -> dict[str, Path]:
     """Returns the files and folders of a module, by their paths on a worker."""
     if root.is_file():
         return {f"{name}.py": root}
@@ -151,8 +151,8 @@ def _entries_of(name: str, root: Path, code: List[Path]) -> Dict[str, Path]:
     return {name: root, **{f"{name}/{inside}": path for inside, path in entries.items()}}
 
 
-def _imports_of(code: List[Path]) -> Set[str]:
-    names: Set[str] = set()
+def _imports_of(code: list[Path]) -> set[str]:
+    names: set[str] = set()
     for path in code:
         # The worker reports such a file if the call imports it.
         with contextlib.suppress(OSError, SyntaxError, ValueError):

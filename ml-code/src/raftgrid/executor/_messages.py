@@ -6,11 +6,12 @@ import math
 import pickle
 import sys
 import zlib
-from typing import Any, Iterable, List, NamedTuple, Tuple, Union
+from collections.abc import Iterable
+from typing import Any, NamedTuple
 
 from .._common.limits import OUTPUT_CHARACTERS_MAX
 
-Piece = Union[bytes, str]
+Piece = bytes | str
 """Bytes, or the name of the blob that has them."""
 
 RETURNED = 0
@@ -37,13 +38,13 @@ LOG = 3
 class Call(NamedTuple):
     key: str
     """Identifies it when the script runs again. Empty if the executor has no name."""
-    pieces: Tuple[Piece, ...]
+    pieces: tuple[Piece, ...]
     """Those of `dump_call`."""
     modules: str = ""
     """The blob with the local modules that it needs, or ""."""
     timeout_s: float = math.inf
 
-    def blob_names(self) -> List[str]:
+    def blob_names(self) -> list[str]:
         return [piece for piece in (*self.pieces, self.modules) if isinstance(piece, str) and piece]
 
 
@@ -74,7 +75,7 @@ class Printed(NamedTuple):
 _DROPPED = Printed(STDERR, "[some output is only in the log of a runner: gridctl job logs]\n")
 
 
-def newest_output(printed: List[Printed]) -> List[Printed]:
+def newest_output(printed: list[Printed]) -> list[Printed]:
     """Drops the oldest parts of a flood, and says so."""
     characters = sum(len(part.text) for part in printed)
     start = 0
@@ -89,19 +90,19 @@ def python_version() -> str:
     return f"{sys.implementation.name} {sys.version_info.major}.{sys.version_info.minor}"
 
 
-def pack(rows: Iterable[Tuple[Any, ...]]) -> bytes:
+def pack(rows: Iterable[tuple[Any, ...]]) -> bytes:
     """Encodes calls or outcomes so that each version of Python reads them. Calls of one function
     are almost equal, so they compress well."""
     return zlib.compress(pickle.dumps(list(map(tuple, rows)), protocol=4), 1)
 
 
-def unpack_calls(data: bytes) -> List[Call]:
+def unpack_calls(data: bytes) -> list[Call]:
     return list(map(Call._make, pickle.loads(zlib.decompress(data))))
 
 
-def unpack_outcomes(data: bytes) -> List[Outcome]:
+def unpack_outcomes(data: bytes) -> list[Outcome]:
     return list(map(Outcome._make, pickle.loads(zlib.decompress(data))))
 
 
-def unpack_output(data: bytes) -> List[Printed]:
+def unpack_output(data: bytes) -> list[Printed]:
     return list(map(Printed._make, pickle.loads(zlib.decompress(data))))

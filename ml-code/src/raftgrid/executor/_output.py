@@ -7,7 +7,6 @@ import contextlib
 import os
 import select
 import threading
-from typing import Dict, List
 
 from .._common.limits import OUTPUT_CHARACTERS_MAX
 from .._common.redaction import Redaction
@@ -34,16 +33,16 @@ class Output:
         self._redaction = redaction
         self._pipes = {stream: _Pipe() for stream in _OWN_DESCRIPTORS}
         self._lock = threading.Lock()
-        self._printed: List[Printed] = []
+        self._printed: list[Printed] = []
         self._characters = 0
         threading.Thread(target=self._pump, name="raftgrid-output", daemon=True).start()
 
     @property
-    def writers(self) -> Dict[int, int]:
+    def writers(self) -> dict[int, int]:
         """The descriptor of each stream, for the process."""
         return {stream: pipe.writer for stream, pipe in self._pipes.items()}
 
-    def take(self) -> List[Printed]:
+    def take(self) -> list[Printed]:
         """Removes the text. It has all that was written before this call."""
         self._drain()
         with self._lock:

@@ -7,14 +7,14 @@ import hashlib
 import importlib.metadata
 import importlib.util
 import re
+from collections.abc import Iterable
 from pathlib import Path
-from typing import FrozenSet, Iterable, Set, Tuple
 
 _INSTALLED = {"site-packages", "dist-packages"}
 
 
 @functools.lru_cache(maxsize=256)
-def versions(modules: FrozenSet[str]) -> Tuple[str, ...]:
+def versions(modules: frozenset[str]) -> tuple[str, ...]:
     """Describes the packages of these top-level modules, and all that they require. A running
     process keeps the modules that it has imported, so the answer is cached."""
     files = {name: path for name in modules if (path := _installed_file(name))}
@@ -35,15 +35,12 @@ def _installed_file(module: str) -> Path | None:
     return next((path for path in paths if _INSTALLED & set(path.parts)), None)
 
 
-def _distributions(modules: Iterable[str]) -> Set[str]:
-    # Python 3.9 can't tell which ones have a module.
-    if not hasattr(importlib.metadata, "packages_distributions"):
-        return {each.metadata["Name"] for each in importlib.metadata.distributions()}
+def _distributions(modules: Iterable[str]) -> set[str]:
     by_module = importlib.metadata.packages_distributions()
     return {name for module in modules for name in by_module.get(module, ())}
 
 
-def _with_requirements(names: Set[str]) -> Set[str]:
+def _with_requirements(names: set[str]) -> set[str]:
     """Returns `NAME==VERSION` for each."""
     found = set()
     unseen = list(names)

@@ -4,21 +4,22 @@ until the pool reads its outcome. These classes use no cluster and no lock."""
 from __future__ import annotations
 
 from collections import Counter, deque
-from typing import Any, Deque, Dict, Iterable, Iterator, List, Optional, Tuple
+from collections.abc import Iterable, Iterator
+from typing import Any
 
 from .._common.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX, UNSTORED_BYTES_MAX
 from ._future import CallFuture
 from ._messages import Call
 from ._work_queue import WorkQueue
 
-Submitted = Tuple[Call, CallFuture[Any]]
+Submitted = tuple[Call, CallFuture[Any]]
 
 
 class Backlog:
     """The calls that aren't stored yet, in the order of their submission."""
 
     def __init__(self) -> None:
-        self._calls: Deque[Submitted] = deque()
+        self._calls: deque[Submitted] = deque()
         self._size_bytes = 0
 
     def __len__(self) -> int:
@@ -28,16 +29,16 @@ class Backlog:
     def is_full(self) -> bool:
         return self._size_bytes > UNSTORED_BYTES_MAX
 
-    def futures(self) -> List[CallFuture[Any]]:
+    def futures(self) -> list[CallFuture[Any]]:
         return [future for _, future in self._calls]
 
     def add(self, call: Call, future: CallFuture[Any]) -> None:
         self._calls.append((call, future))
         self._size_bytes += _size_bytes(call)
 
-    def take_batch(self) -> Tuple[List[Submitted], List[Submitted]]:
+    def take_batch(self) -> tuple[list[Submitted], list[Submitted]]:
         """Removes the oldest calls. Returns one batch, and the cancelled calls that it skips."""
-        batch: List[Submitted] = []
+        batch: list[Submitted] = []
         cancelled = []
         taken_bytes = 0
         while self._calls and len(batch) < BATCH_CALLS_MAX and taken_bytes < BATCH_BYTES_MAX:
@@ -55,7 +56,7 @@ class OpenCalls:
     """The numbers of the stored calls that have an unread outcome, or none yet."""
 
     def __init__(self) -> None:
-        self.batch_of: Dict[int, int] = {}
+        self.batch_of: dict[int, int] = {}
         """The batch of each call, in ascending order. A batch has the number of its first call."""
         self._count_by_batch: Counter[int] = Counter()
 
@@ -70,7 +71,7 @@ class OpenCalls:
             self.batch_of[number] = batch
             self._count_by_batch[batch] += 1
 
-    def remove(self, number: int) -> Optional[int]:
+    def remove(self, number: int) -> int | None:
         """Returns the call's batch if that has no open call left."""
         batch = self.batch_of.pop(number)
         self._count_by_batch[batch] -= 1

@@ -9,8 +9,9 @@ import io
 import pickle
 import sys
 import traceback
+from collections.abc import Callable, Sequence
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, Callable, Dict, FrozenSet, List, NamedTuple, Sequence, Set, Tuple
+from typing import Any, NamedTuple
 
 import cloudpickle
 
@@ -21,7 +22,7 @@ from . import _unpicklable
 from ._imports import imports_of_code
 from ._messages import FAILED, NOT_PICKLABLE, RAISED, RETURNED, STOPPED, TIMED_OUT, Outcome
 
-Invocation = Tuple[Callable[..., Any], Tuple[Any, ...], Dict[str, Any]]
+Invocation = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
 
 _TEXT_MAX = 16_000
 """Characters of a traceback. The end of a longer one is kept."""
@@ -46,14 +47,14 @@ _ERRORS = {
 
 
 class Pickled(NamedTuple):
-    pickles: List[memoryview]
-    buffers: List[memoryview]
+    pickles: list[memoryview]
+    buffers: list[memoryview]
     """The large arrays, without a copy."""
-    modules: FrozenSet[str]
+    modules: frozenset[str]
     """The top-level modules that a worker imports for the pickles, or for the code in them."""
 
     @property
-    def pieces(self) -> List[memoryview]:
+    def pieces(self) -> list[memoryview]:
         """The pickles, an empty piece, and the arrays."""
         return [*self.pickles, memoryview(b""), *self.buffers]
 
@@ -83,7 +84,7 @@ def _generator(module: str, name: str) -> Any:
     return getattr(found, "__self__", found)
 
 
-def _cached(function: Callable[..., Any], parameters: Dict[str, Any]) -> Any:
+def _cached(function: Callable[..., Any], parameters: dict[str, Any]) -> Any:
     return functools.lru_cache(**parameters)(function)
 
 
@@ -94,8 +95,8 @@ class _CallPickler(Pickler):
         self, file: io.BytesIO, buffer_callback: Callable[[pickle.PickleBuffer], bool]
     ) -> None:
         super().__init__(file, 5, buffer_callback)
-        self.script_classes: List[type] = []
-        self.modules: Set[str] = set()
+        self.script_classes: list[type] = []
+        self.modules: set[str] = set()
 
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, type) and _is_script_class(value):
@@ -135,7 +136,7 @@ def _check_generators(function: FunctionType) -> None:
             )
 
 
-def _names_in(code: CodeType) -> Set[str]:
+def _names_in(code: CodeType) -> set[str]:
     inner = [each for each in code.co_consts if isinstance(each, CodeType)]
     return set(code.co_names).union(*map(_names_in, inner))
 
@@ -193,12 +194,12 @@ def _parts(value: Any) -> Sequence[Any]:
     return ()
 
 
-def _large_values(invocation: Invocation) -> List[Any]:
+def _large_values(invocation: Invocation) -> list[Any]:
     """Returns the parts of a call that have large pickles. The bytes of a pickle can depend on
     those before it, so the largest comes first. Containers follow their items."""
-    seen: Set[int] = set()
-    items: List[Tuple[int, Any]] = []
-    containers: List[Any] = []
+    seen: set[int] = set()
+    items: list[tuple[int, Any]] = []
+    containers: list[Any] = []
 
     def search(value: Any, depth: int) -> int:
         """Returns the bytes that the value adds to the pickle of its container."""
@@ -253,7 +254,7 @@ def _can_pickle(value: Any) -> bool:
     return True
 
 
-def _load_call(pieces: Sequence[Any]) -> Tuple[Invocation, List[type]]:
+def _load_call(pieces: Sequence[Any]) -> tuple[Invocation, list[type]]:
     count = [len(piece) for piece in pieces].index(0)
     file = io.BytesIO(b"".join(pieces[:count]))
     unpickler = pickle.Unpickler(file, buffers=pieces[count + 1 :])
@@ -329,7 +330,7 @@ def _dump_outcome(script_classes: Sequence[type], value: Any) -> bytes:
     return file.getvalue()
 
 
-def load_outcome(outcome: Outcome, data: bytes) -> Tuple[Any, Any]:
+def load_outcome(outcome: Outcome, data: bytes) -> tuple[Any, Any]:
     """Returns the value and None, or None and the exception. `data` has the bytes of its piece."""
     if outcome.kind in _ERRORS:
         return None, _ERRORS[outcome.kind](outcome.text)

@@ -9,7 +9,7 @@ import sys
 import threading
 import time
 from concurrent.futures import InvalidStateError
-from typing import Any, Dict, List, Optional, Tuple
+from typing import Any
 
 from .._common.limits import RUNNER_CHECK_S
 from ..errors import NotFound, RaftgridError, Unavailable
@@ -50,21 +50,21 @@ class Pool:
         self._fleet = fleet
         self._max_workers = max_workers
         self._is_durable = is_durable
-        self.earlier: Dict[str, int] = {}
+        self.earlier: dict[str, int] = {}
         """The numbers of the calls that earlier processes have stored, by key."""
         self._wake = threading.Event()
 
         # The callers share these with the thread. `_changed` is their lock.
         self._changed = threading.Condition()
-        self._thread: Optional[threading.Thread] = None
-        self._failure: Optional[BaseException] = None
+        self._thread: threading.Thread | None = None
+        self._failure: BaseException | None = None
         self._is_detached = False
         self._is_flushed = True
         """All calls are stored, and have runners."""
         self._backlog = Backlog()
-        self._futures: Dict[int, CallFuture[Any]] = {}
+        self._futures: dict[int, CallFuture[Any]] = {}
         """The futures of stored calls, by number."""
-        self._unadopted: Dict[int, Outcome] = {}
+        self._unadopted: dict[int, Outcome] = {}
         """Outcomes of earlier calls that have no future yet."""
 
         self._cancelling = threading.Lock()
@@ -74,7 +74,7 @@ class Pool:
 
         # After `attach`, only the thread changes these.
         self._open = OpenCalls()
-        self._held: Dict[int, List[str]] = {}
+        self._held: dict[int, list[str]] = {}
         """The large arguments of open calls, by number."""
         self._next_number = 0
         self._runner_check_due = 0.0
@@ -198,7 +198,7 @@ class Pool:
         if self._failure is not None:
             raise self._failure
 
-    def _all_futures(self) -> List[CallFuture[Any]]:
+    def _all_futures(self) -> list[CallFuture[Any]]:
         return self._backlog.futures() + list(self._futures.values())
 
     def _new_future(self) -> CallFuture[Any]:
@@ -216,7 +216,7 @@ class Pool:
         future.number = number
         self._futures[number] = future
 
-    def _withdraw_for_cancel(self, futures: List[CallFuture[Any]]) -> None:
+    def _withdraw_for_cancel(self, futures: list[CallFuture[Any]]) -> None:
         """Withdraws the calls that no runner has taken, with one write, and marks their futures."""
         with self._cancelling:
             if self._thread is None:
@@ -300,7 +300,7 @@ class Pool:
             future.complete(error=RaftgridError(_DETACHED))
         return False
 
-    def _retire_thread(self) -> List[CallFuture[Any]]:
+    def _retire_thread(self) -> list[CallFuture[Any]]:
         """Forgets the thread and all futures, and returns the futures. It needs the lock."""
         futures = self._all_futures()
         self._backlog = Backlog()
@@ -310,7 +310,7 @@ class Pool:
 
     def _store_batch(self) -> None:
         """Calls that come during the write form the next batch."""
-        cancelled: List[Submitted] = []
+        cancelled: list[Submitted] = []
         try:
             with self._cancelling:
                 with self._changed:
@@ -325,7 +325,7 @@ class Pool:
                 self._arguments.release(call.blob_names())
                 future.complete()
 
-    def _put_calls(self, calls: List[Call]) -> None:
+    def _put_calls(self, calls: list[Call]) -> None:
         if not self._has_stored:
             self._has_stored = True
             self._warn_of_earlier_calls()
@@ -363,7 +363,7 @@ class Pool:
             if outcomes and not self._is_durable:
                 self._store.delete_outcomes(first)
 
-    def _outcomes_from(self, first: int) -> Tuple[List[Outcome], Outcome]:
+    def _outcomes_from(self, first: int) -> tuple[list[Outcome], Outcome]:
         """Returns the stored outcomes of consecutive calls, and the outcome of the first call if
         it has none. A withdrawn call has none."""
         future = self._futures.get(first)
@@ -418,7 +418,7 @@ class Pool:
         return True
 
     def _fail_waiting_calls(self, outcome: Outcome) -> None:
-        def withdraw(work_queue: WorkQueue) -> List[int]:
+        def withdraw(work_queue: WorkQueue) -> list[int]:
             numbers = work_queue.withdraw(self._open, self._open.batch_of)
             work_queue.count([outcome.failure()] * len(numbers))
             return numbers

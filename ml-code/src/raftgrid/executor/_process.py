@@ -19,9 +19,9 @@ import sys
 import tarfile
 import tempfile
 import time
+from collections.abc import Iterator, Mapping, Sequence
 from multiprocessing.connection import Connection
 from pathlib import Path
-from typing import Dict, Iterator, List, Mapping, Optional, Sequence, Set, Tuple
 
 from .._common.redaction import TASK_SECRETS
 from ._messages import LOG, STDERR, STDOUT, Outcome, Piece
@@ -46,8 +46,8 @@ class Process:
 
     def __init__(self, writers: Mapping[int, int]) -> None:
         self._module_folder = Path(tempfile.mkdtemp())
-        self._module_tars: Set[Path] = set()
-        self._modules: Dict[str, Dict[str, bytes]] = {}
+        self._module_tars: set[Path] = set()
+        self._modules: dict[str, dict[str, bytes]] = {}
         self._mark = secrets.token_hex(8)
         self._has_new_modules = False
         ours, theirs = socket.socketpair()
@@ -86,7 +86,7 @@ class Process:
         self._has_new_modules = True
         return True
 
-    def start(self, calls: Sequence[Tuple[Piece, ...]], deadline: float) -> None:
+    def start(self, calls: Sequence[tuple[Piece, ...]], deadline: float) -> None:
         """Lets it run the first call, and further ones until `deadline` of `time.monotonic`. A
         piece that is a text is the path of a file."""
         with contextlib.suppress(OSError):  # `receive` reports it
@@ -99,7 +99,7 @@ class Process:
         # A fork of the function can keep the pipe open.
         return has_message or self._process.poll() is not None
 
-    def receive(self) -> Optional[Outcome]:
+    def receive(self) -> Outcome | None:
         """Returns the next outcome, or None if the deadline has stopped the process. Raises
         Crashed."""
         try:
@@ -124,9 +124,9 @@ class Process:
         return self._process.wait()
 
 
-def _modules_of(tar: Path) -> Dict[str, Dict[str, bytes]]:
+def _modules_of(tar: Path) -> dict[str, dict[str, bytes]]:
     """Returns the files of each top-level module."""
-    modules: Dict[str, Dict[str, bytes]] = {}
+    modules: dict[str, dict[str, bytes]] = {}
     with tarfile.open(tar) as archive:
         for member in archive:
             if (file := archive.extractfile(member)) is not None:
@@ -139,7 +139,7 @@ def _kill_marked(mark: str) -> None:
     """Kills the processes that have this value of `_MARK`, and their descendants. A group of their
     own would be simpler, but the worker freezes only the task's group."""
     entry = f"{_MARK}={mark}".encode()
-    found: Set[int] = set()
+    found: set[int] = set()
     while (
         new := {it for it, parent, env in _processes() if parent in found or entry in env} - found
     ):
@@ -148,13 +148,13 @@ def _kill_marked(mark: str) -> None:
     _signal(found, signal.SIGKILL)
 
 
-def _signal(processes: Set[int], number: int) -> None:
+def _signal(processes: set[int], number: int) -> None:
     for process in processes:
         with contextlib.suppress(OSError):
             os.kill(process, number)
 
 
-def _processes() -> Iterator[Tuple[int, int, List[bytes]]]:
+def _processes() -> Iterator[tuple[int, int, list[bytes]]]:
     """Yields the id, the parent and the environment of each process that this user may read."""
     for folder in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):
@@ -192,9 +192,9 @@ def _forward_warnings(descriptor: int) -> None:
     logger.propagate = False
 
 
-def _read(pieces: Sequence[Piece]) -> List[object]:
+def _read(pieces: Sequence[Piece]) -> list[object]:
     """Each call gets its own copy, which it may change."""
-    found: List[object] = []
+    found: list[object] = []
     for piece in pieces:
         if isinstance(piece, bytes):
             found.append(piece)

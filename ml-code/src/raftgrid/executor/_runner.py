@@ -6,7 +6,7 @@ import os
 import sys
 import time
 from collections import Counter
-from typing import Callable, List, Optional, Sequence, Tuple
+from collections.abc import Callable, Sequence
 
 from .._client.control_plane import client_from_environment
 from .._common.limits import (
@@ -83,8 +83,8 @@ class Runner:
         self._blobs = blobs
         self._task = task
         self._epoch = epoch
-        self._process: Optional[Process] = None
-        self._batch: Tuple[int, List[Call]] = (-1, [])
+        self._process: Process | None = None
+        self._batch: tuple[int, list[Call]] = (-1, [])
         self._count = 1
         """Calls of the next claim. It grows while they are short."""
         self._claim_s = CLAIM_MIN_S
@@ -131,7 +131,7 @@ class Runner:
             work_queue.claims[self._task] = Claim(claim.span, self._epoch)
             work_queue.release(self._task, claim.span.start + len(outcomes), keep=1)
 
-    def _claim(self, work_queue: WorkQueue) -> Optional[Span]:
+    def _claim(self, work_queue: WorkQueue) -> Span | None:
         batch = work_queue.first_batch()
         if self._task not in work_queue.claims and batch is not None:
             calls = self._calls(batch)
@@ -141,7 +141,7 @@ class Runner:
         claim = work_queue.claims.get(self._task)
         return claim and claim.span
 
-    def _calls(self, batch: int) -> Optional[List[Call]]:
+    def _calls(self, batch: int) -> list[Call] | None:
         if self._batch[0] != batch:
             calls = self._store.calls(batch)
             if calls is None:
@@ -179,9 +179,9 @@ class Runner:
 
     def _receive(
         self, process: Process, start: int, calls: Sequence[Call], deadline: float
-    ) -> Tuple[int, List[Outcome]]:
+    ) -> tuple[int, list[Outcome]]:
         """Returns the outcomes that aren't stored yet, after the number of their first call."""
-        outcomes: List[Outcome] = []
+        outcomes: list[Outcome] = []
         is_late = False
         try:
             for call in calls:
@@ -234,7 +234,7 @@ class Runner:
             self._store.add_output(self._task, printed)
             self._has_new_output = True
 
-    def _after_crash(self, number: int, crash: Crashed) -> List[Outcome]:
+    def _after_crash(self, number: int, crash: Crashed) -> list[Outcome]:
         self._store.update(lambda work_queue: self._own(work_queue).note_death(self._task))
         self._crashes[number] += 1
         if self._crashes[number] < CRASHES_MAX:
@@ -303,10 +303,10 @@ class Runner:
     def _add_modules(self, call: Call, process: Process) -> bool:
         return not call.modules or process.add_modules(self._downloads.path(call.modules))
 
-    def _stage(self, calls: Sequence[Call], process: Process) -> List[Tuple[Piece, ...]]:
+    def _stage(self, calls: Sequence[Call], process: Process) -> list[tuple[Piece, ...]]:
         """Downloads blobs, and replaces their names with paths. It stops before a later call that
         needs a download or another process, because that would delay the earlier ones."""
-        staged: List[Tuple[Piece, ...]] = []
+        staged: list[tuple[Piece, ...]] = []
         for call in calls:
             if staged and not self._downloads.has_all(call.blob_names()):
                 break

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, Dict, Mapping, NamedTuple, Tuple
+from typing import Any, NamedTuple
 
 from ..client._job_file import from_wire, plain
 from ._fingerprint import fingerprint
@@ -19,7 +20,7 @@ _UNSUPPORTED = {
 
 
 class PoolSpec(NamedTuple):
-    task: Dict[str, Any]
+    task: dict[str, Any]
     """The section [task] of a job file."""
     folder: str
     files: str
@@ -46,7 +47,7 @@ class PoolSpec(NamedTuple):
         folder, requirements = self.paths()
         return self._replace(files=folders.copy_of(folder, requirements).digest if folder else "")
 
-    def paths(self) -> Tuple[str, str]:
+    def paths(self) -> tuple[str, str]:
         """Returns the folder that travels, and the file of requirements. Either may be empty."""
         requirements = self.task.get("requirements")
         if isinstance(requirements, str):

@@ -16,7 +16,8 @@ from __future__ import annotations
 
 import random
 import time
-from typing import Callable, Iterator, List, Optional, Sequence, Tuple, TypeVar
+from collections.abc import Callable, Iterator, Sequence
+from typing import TypeVar
 
 from .._common.backoff import backoff_s
 from .._common.limits import CLAIM_MIN_S
@@ -54,7 +55,7 @@ class Store:
     def __init__(self, keys: Keys) -> None:
         self._keys = keys
         self.prefix = keys.prefix
-        self._newest: Optional[Value] = None
+        self._newest: Value | None = None
 
     def copy(self) -> Store:
         """Returns a store of the same keys, for another thread."""
@@ -110,28 +111,28 @@ class Store:
             )
         self.update(lambda work_queue: work_queue.append(start, start + len(calls)))
 
-    def calls(self, start: int) -> Optional[List[Call]]:
+    def calls(self, start: int) -> list[Call] | None:
         value = self._keys.get(f"calls/{start}")
         return None if value is None else unpack_calls(value.data)
 
     def put_outcomes(self, start: int, outcomes: Sequence[Outcome]) -> None:
         self._keys.compare_and_set(f"outcomes/{start}", pack(outcomes), 0)
 
-    def outcomes(self, start: int) -> List[Outcome]:
+    def outcomes(self, start: int) -> list[Outcome]:
         value = self._keys.get(f"outcomes/{start}")
         return [] if value is None else unpack_outcomes(value.data)
 
-    def outcomes_of(self, claim: Claim) -> List[Outcome]:
+    def outcomes_of(self, claim: Claim) -> list[Outcome]:
         """Returns the stored outcomes of a claim's first calls. Its attempt must have ended."""
         start, end, _ = claim.span
-        found: List[Outcome] = []
+        found: list[Outcome] = []
         while start + len(found) < end and (outcomes := self.outcomes(start + len(found))):
             found += outcomes
         return found
 
-    def add_output(self, task: str, printed: List[Printed]) -> None:
+    def add_output(self, task: str, printed: list[Printed]) -> None:
         """Appends to the output of a runner that the caller hasn't taken yet."""
-        unread: Optional[Value] = None
+        unread: Value | None = None
         is_set = False
         while not is_set:
             joined = newest_output([*(unpack_output(unread.data) if unread else ()), *printed])
@@ -141,17 +142,17 @@ class Store:
     def take_output(self) -> Iterator[Printed]:
         """Deletes and yields the output of all runners."""
         for key, listed in sorted(self._keys.items("output/"), key=lambda it: it[1].revision):
-            value: Optional[Value] = listed
+            value: Value | None = listed
             while value is not None and not self._keys.delete(key, value.revision):
                 value = self._keys.get(key)
             yield from unpack_output(value.data) if value else ()
 
-    def all_calls(self) -> Iterator[Tuple[int, List[Call]]]:
+    def all_calls(self) -> Iterator[tuple[int, list[Call]]]:
         """Yields each batch with the number of its first call, in any order."""
         for key, value in self._keys.items("calls/"):
             yield _number(key), unpack_calls(value.data)
 
-    def all_outcomes(self) -> Iterator[Tuple[int, Outcome]]:
+    def all_outcomes(self) -> Iterator[tuple[int, Outcome]]:
         """Yields each outcome with the number of its call."""
         for key, value in self._keys.items("outcomes/"):
             yield from enumerate(unpack_outcomes(value.data), _number(key))

@@ -6,22 +6,23 @@ import functools
 import inspect
 import itertools
 import sys
-from typing import Any, Callable, Dict, Iterator, List, Sequence, Tuple
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
 
 _DEPTH_MAX = 8
 _ITEMS_MAX = 1_000
 """Items of a container that are searched."""
 
-Part = Tuple[str, Any]
+Part = tuple[str, Any]
 
 
 def describe(
-    call: Tuple[Callable[..., Any], Sequence[Any], Dict[str, Any]],
+    call: tuple[Callable[..., Any], Sequence[Any], dict[str, Any]],
     can_pickle: Callable[[Any], bool],
 ) -> str:
     """Returns a text such as "`model.lock` is a lock", or "" if no single part is to blame."""
     function, args, kwargs = call
-    path: List[Part] = []
+    path: list[Part] = []
     parts: Iterator[Part] = itertools.chain(_arguments(function, args, kwargs), [("", function)])
     while len(path) < _DEPTH_MAX:
         outer = {id(value) for _, value in path}
@@ -49,7 +50,7 @@ def _expression(path: Sequence[Part]) -> str:
     return expression.lstrip(".")
 
 
-def _arguments(function: Any, args: Sequence[Any], kwargs: Dict[str, Any]) -> Iterator[Part]:
+def _arguments(function: Any, args: Sequence[Any], kwargs: dict[str, Any]) -> Iterator[Part]:
     try:
         return iter(inspect.signature(function).bind(*args, **kwargs).arguments.items())
     except (TypeError, ValueError):

@@ -7,8 +7,9 @@ A replica reads some fields, too, for lists of jobs (`crates/server/api/src/exec
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import Dict, Iterable, Iterator, List, NamedTuple, Optional, Tuple
+from typing import NamedTuple
 
 from .._generated.wire_limits import EXECUTOR_EXCEPTIONS_MAX
 from ._messages import STOPPED_CALL
@@ -35,23 +36,23 @@ class Claim(NamedTuple):
 @dataclass
 class WorkQueue:
     submitted: int = 0
-    waiting: List[Span] = field(default_factory=list)
+    waiting: list[Span] = field(default_factory=list)
     """In ascending order."""
-    claims: Dict[str, Claim] = field(default_factory=dict)
+    claims: dict[str, Claim] = field(default_factory=dict)
     """By the id of the runner's task."""
-    jobs: List[str] = field(default_factory=list)
+    jobs: list[str] = field(default_factory=list)
     """The jobs of the runners. The newest one stays after its end."""
     is_closed: bool = False
     """No further calls are expected, so idle runners end at once."""
     first_unstarted: int = 0
     """Waiting calls below this number may have started in a process that has died."""
-    stopped: List[int] = field(default_factory=list)
+    stopped: list[int] = field(default_factory=list)
     """Claimed calls that the caller wants to end."""
     outputs: int = 0
     """Rises when a runner ends a claim during which it has stored output."""
     finished: int = 0
     failed: int = 0
-    exceptions: List[Tuple[str, int]] = field(default_factory=list)
+    exceptions: list[tuple[str, int]] = field(default_factory=list)
     """For the first types of exceptions: the first one as a text, and the number of calls."""
 
     @classmethod
@@ -108,7 +109,7 @@ class WorkQueue:
             text = " ".join(failure.split())[:_FAILURE_CHARACTERS_MAX]
             self.exceptions.append((text.encode(errors="replace").decode(), 1))
 
-    def stop(self, number: int, batch_of: Dict[int, int]) -> None:
+    def stop(self, number: int, batch_of: dict[int, int]) -> None:
         """Ends a call that waits, or else asks its runner to do that."""
         if self.withdraw([number], batch_of):
             self.count([STOPPED_CALL.failure()])
@@ -119,15 +120,15 @@ class WorkQueue:
         """Records that any call of this runner's claim may have started."""
         self.first_unstarted = max(self.first_unstarted, self.claims[task].span.end)
 
-    def cancel(self, numbers: Iterable[int], batch_of: Dict[int, int]) -> List[int]:
+    def cancel(self, numbers: Iterable[int], batch_of: dict[int, int]) -> list[int]:
         """Like `withdraw`, but only for calls that have never started."""
         return self.withdraw((it for it in numbers if it >= self.first_unstarted), batch_of)
 
-    def withdraw(self, numbers: Iterable[int], batch_of: Dict[int, int]) -> List[int]:
+    def withdraw(self, numbers: Iterable[int], batch_of: dict[int, int]) -> list[int]:
         """Ends those of the calls that wait, and returns them. `batch_of` has the batch of each
         open call."""
-        kept: List[Span] = []
-        withdrawn: List[int] = []
+        kept: list[Span] = []
+        withdrawn: list[int] = []
         left = sorted(numbers, reverse=True)
         for start, end, batch in self.waiting:
             while left and left[-1] < end:
@@ -151,11 +152,11 @@ class WorkQueue:
     def _is_open(self, number: int) -> bool:
         return any(start <= number < end for start, end in self.open_ranges())
 
-    def first_batch(self) -> Optional[int]:
+    def first_batch(self) -> int | None:
         """Returns the batch of the first waiting call."""
         return self.waiting[0].batch if self.waiting else None
 
-    def open_ranges(self) -> List[Tuple[int, int]]:
+    def open_ranges(self) -> list[tuple[int, int]]:
         """Returns the calls that aren't over, as ascending pairs of start and end."""
         return sorted(
             span[:2] for span in self.waiting + [claim.span for claim in self.claims.values()]
@@ -172,7 +173,7 @@ class WorkQueue:
         return sum(end - start for start, end in self.open_ranges())
 
     def _put_back(self, span: Span) -> None:
-        joined: List[Span] = []
+        joined: list[Span] = []
         for it in sorted([*self.waiting, span]):
             if joined and joined[-1].end == it.start:
                 joined[-1] = joined[-1]._replace(end=it.end)

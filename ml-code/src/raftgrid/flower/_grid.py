@@ -11,8 +11,9 @@ import math
 import threading
 import time
 from collections import Counter, defaultdict
+from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Dict, Iterable, List, NamedTuple, Optional
+from typing import Any, NamedTuple
 
 from flwr.app import Error, Message, Metadata, RecordDict
 from flwr.common.constant import SUPERLINK_NODE_ID, ErrorCode
@@ -58,14 +59,14 @@ class DurableGrid(Grid):
         self._node_ids = range(FIRST_NODE_ID, FIRST_NODE_ID + settings.nodes)
         self._is_restarted = attempt > 1
         self._senders = ThreadPoolExecutor(SENDERS_MAX, "raftgrid-send")
-        self._open: Dict[str, _Open] = {}
+        self._open: dict[str, _Open] = {}
         self._empty_answers: Counter[str] = Counter()
         self._presence = Presence(mail, lambda: absent_nodes(mail, settings))
         self.outbox = Outbox(mail, settings.nodes, attempt)
         self.depends_on_timing = False
         """Whether an answer lacked a reply that wasn't there yet."""
         self.error_replies = 0
-        self.losses: List[str] = []
+        self.losses: list[str] = []
         """The first states and replies that private SuperNodes have lost."""
         self._count_lock = threading.Lock()
 
@@ -82,19 +83,19 @@ class DurableGrid(Grid):
         message_type: str,
         dst_node_id: int,
         group_id: str,
-        ttl: Optional[float] = None,
+        ttl: float | None = None,
     ) -> Message:
         return Message(content, dst_node_id, message_type, ttl=ttl, group_id=group_id)
 
     @ending_on_faults()
-    def get_node_ids(self) -> List[int]:
+    def get_node_ids(self) -> list[int]:
         """Returns the SuperNodes, without those of sites that have left. The messages of any other
         one that is down wait for it, or fail."""
         absent = self._presence.absent(self.outbox.sent) if self._settings.hides_absent else []
         self.depends_on_timing |= bool(absent)
         return [node_id for node_id in self._node_ids if node_id - FIRST_NODE_ID not in absent]
 
-    def push_messages(self, messages: Iterable[Message]) -> List[str]:
+    def push_messages(self, messages: Iterable[Message]) -> list[str]:
         messages = list(messages)
         positions = defaultdict(list)
         for position, message in enumerate(messages):
@@ -123,15 +124,15 @@ class DurableGrid(Grid):
         list(self._senders.map(send_to, positions))
         return ids
 
-    def pull_messages(self, message_ids: Iterable[str]) -> List[Message]:
+    def pull_messages(self, message_ids: Iterable[str]) -> list[Message]:
         wanted = sorted(
             {sent.id: sent for id in message_ids if (sent := self._open.get(id))}.values()
         )
         return self._answer(wanted, -math.inf)
 
     def send_and_receive(
-        self, messages: Iterable[Message], *, timeout: Optional[float] = None
-    ) -> List[Message]:
+        self, messages: Iterable[Message], *, timeout: float | None = None
+    ) -> list[Message]:
         wanted = [self._open[id] for id in self.push_messages(messages)]
         return self._answer(wanted, math.inf if timeout is None else time.monotonic() + timeout)
 
@@ -141,7 +142,7 @@ class DurableGrid(Grid):
         for sent in list(self._open.values()):
             self._note_loss(sent, self._mail.get(reply_key(sent.node, sent.number)) or {})
 
-    def _note_loss(self, sent: _Open, reply: Dict[str, Any]) -> None:
+    def _note_loss(self, sent: _Open, reply: dict[str, Any]) -> None:
         if reply.get("is_loss"):
             loss = f"message {sent.number + 1} to supernode-{sent.node}: {reply['error'][1]}"
             print(f"warning: {loss}")
@@ -150,7 +151,7 @@ class DurableGrid(Grid):
                     self.losses.append(loss)
 
     @ending_on_faults()
-    def _answer(self, wanted: List[_Open], deadline: float) -> List[Message]:
+    def _answer(self, wanted: list[_Open], deadline: float) -> list[Message]:
         """Returns the replies that exist at the deadline, or those that an earlier attempt got."""
         if not wanted:
             return []
@@ -169,7 +170,7 @@ class DurableGrid(Grid):
             self._empty_answers[key] += 1
         return [self._deliver(sent, replies[sent.id]) for sent in wanted if sent.id in replies]
 
-    def _collect(self, key: str, wanted: List[_Open], deadline: float) -> Dict[str, Any]:
+    def _collect(self, key: str, wanted: list[_Open], deadline: float) -> dict[str, Any]:
         replies = {}
         for sent in wanted:
             reply = self._wait(sent, min(deadline, sent.expires))
@@ -207,7 +208,7 @@ class DurableGrid(Grid):
             reply = self._mail.wait(key, min(deadline, time.monotonic() + TASK_CHECK_S))
         return reply
 
-    def _replay(self, key: str, wanted: List[_Open]) -> Optional[Dict[str, Any]]:
+    def _replay(self, key: str, wanted: list[_Open]) -> dict[str, Any] | None:
         """Returns None if no answer is recorded."""
         record = self._mail.get(key)
         if record is None:
@@ -226,7 +227,7 @@ class DurableGrid(Grid):
         }
         return replies or None
 
-    def _deliver(self, sent: _Open, reply: Dict[str, Any]) -> Message:
+    def _deliver(self, sent: _Open, reply: dict[str, Any]) -> Message:
         self._open.pop(sent.id, None)
         self._note_loss(sent, reply)
         metadata = Metadata(

@@ -24,7 +24,7 @@ import hashlib
 import json
 import math
 import time
-from typing import Any, Dict, Optional, Tuple
+from typing import Any
 
 from .._client import artifacts
 from .._client.control_plane import client_from_environment
@@ -36,7 +36,7 @@ from ..kv import Keys
 from ._limits import INLINE_BYTES_MAX, JOB_MESSAGES_MAX
 from ._settings import Settings
 
-Payload = Dict[str, str]
+Payload = dict[str, str]
 """Bytes in a value: {"base64": …} or {"artifact": NAME}."""
 
 
@@ -71,7 +71,7 @@ class Mail:
         # The cluster deletes only names without a slash.
         return f"checkpoint/{self._server_task}/flower:{key.replace('/', ':')}"
 
-    def _find(self, key: str) -> Tuple[Keys, str]:
+    def _find(self, key: str) -> tuple[Keys, str]:
         """Returns the keys that `key` belongs to, and its name there."""
         kind = key.partition("/")[0]
         number = key.rpartition("/")[2]
@@ -129,7 +129,7 @@ class Mail:
             time.sleep(RETRY_FIRST_S)
         return data
 
-    def discard(self, payload: Optional[Payload]) -> None:
+    def discard(self, payload: Payload | None) -> None:
         if payload is not None and "artifact" in payload:
             artifacts.delete(self.client, payload["artifact"])
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import threading
-from typing import Any, Dict, List, Optional
+from typing import Any
 
 from flwr.app import Message
 
@@ -25,7 +25,7 @@ class Outbox:
         self._node_locks = [threading.Lock() for _ in range(nodes)]
         self._store_lock = threading.Lock()
         self._differences_lock = threading.Lock()
-        self.differences: List[str] = mail.get("differences") or []
+        self.differences: list[str] = mail.get("differences") or []
         """Where this attempt or an earlier one differed."""
         self._replayed = [0] * nodes
 
@@ -56,7 +56,7 @@ class Outbox:
             self._next[node] += 1
             return self._next[node] - 1
 
-    def _replay(self, node: int, sent: Dict[str, Any]) -> bool:
+    def _replay(self, node: int, sent: dict[str, Any]) -> bool:
         """Moves to the next earlier message of the same type, and returns whether there is one. Its
         reply counts even if the contents differ. A reply of another type would break a strategy."""
         while (earlier := self._earlier(node)) is not None:
@@ -76,7 +76,7 @@ class Outbox:
             if is_replaying and (earlier := self._earlier(node)) is not None:
                 self._note(node, f"{_describe(earlier)} at first, then nothing")
 
-    def _earlier(self, node: int) -> Optional[Dict[str, Any]]:
+    def _earlier(self, node: int) -> dict[str, Any] | None:
         return self._mail.get(message_key(node, self._next[node]))
 
     def _note(self, node: int, what: str) -> None:
@@ -90,6 +90,6 @@ class Outbox:
                 print(f"the ServerApp is not deterministic: {self.differences[-1]}")
 
 
-def _describe(sent: Dict[str, Any]) -> str:
+def _describe(sent: dict[str, Any]) -> str:
     group = f" of group {sent['group'][:32]}" if sent["group"] else ""
     return f"{sent['type'][:64]}{group} with content {sent['sha256'][:8]}"

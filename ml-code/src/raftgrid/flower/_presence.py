@@ -4,7 +4,7 @@ recorded, and a restarted ServerApp gets them again."""
 from __future__ import annotations
 
 import threading
-from typing import Callable, List
+from collections.abc import Callable
 
 from ._mail import Mail
 
@@ -15,15 +15,15 @@ _REPEATS_MAX = 8
 class Presence:
     """It is safe to use from several threads."""
 
-    def __init__(self, mail: Mail, find_absent: Callable[[], List[int]]) -> None:
+    def __init__(self, mail: Mail, find_absent: Callable[[], list[int]]) -> None:
         self._mail = mail
         self._find_absent = find_absent
         self._lock = threading.Lock()
         self._key = ""
-        self._answers: List[List[int]] = []
+        self._answers: list[list[int]] = []
         self._given = 0
 
-    def absent(self, sent_messages: int) -> List[int]:
+    def absent(self, sent_messages: int) -> list[int]:
         """Returns the numbers of the absent SuperNodes."""
         key = f"answer/absent-after-{sent_messages}"
         with self._lock:

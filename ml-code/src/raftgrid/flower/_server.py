@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import traceback
 from pathlib import Path
-from typing import Optional
 
 import numpy as np
 import safetensors.numpy
@@ -95,7 +94,7 @@ def _seed(mail: Mail, settings: Settings) -> Seed:
     return bytes.fromhex(secret)
 
 
-def _save(arrays: Optional[ArrayRecord], path: Path) -> str:
+def _save(arrays: ArrayRecord | None, path: Path) -> str:
     """Returns the SHA-256 of the file, or "" if there is none."""
     if not arrays:
         return ""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 from dataclasses import dataclass
-from typing import List, Optional
 
 FIRST_NODE_ID = 1000
 """Flower's id of SuperNode 0. The id 1 means the server."""
@@ -17,15 +16,15 @@ class Settings:
 
     job: str
     nodes: int
-    run_config: List[str]
-    node_config: List[str]
-    seed: Optional[int] = None
+    run_config: list[str]
+    node_config: list[str]
+    seed: int | None = None
     """None if the run is private."""
-    min_nodes: Optional[int] = None
+    min_nodes: int | None = None
     """While so many SuperNodes run, the messages to the others fail. None: they wait."""
     hides_absent: bool = False
     """A SuperNode that has left is not in the grid, so the strategy decides whether to go on."""
-    node: Optional[int] = None
+    node: int | None = None
     """Number of this SuperNode, from 0. None for the ServerApp."""
 
     @property

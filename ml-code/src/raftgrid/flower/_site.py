@@ -11,9 +11,9 @@ import re
 import secrets
 import sys
 import time
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Iterator, Optional
 
 from ..errors import RaftgridError
 from ._limits import SITE_FILES_KEPT_S, SITE_LOG_BYTES_MAX
@@ -29,7 +29,7 @@ class Site:
     def __init__(self, job: str, node: int) -> None:
         self._folder = Path(os.environ.get("XDG_STATE_HOME") or "/var/tmp").absolute()
         self._name = f"{_PREFIX}{job}-{node}-"
-        self.state_id: Optional[str] = None
+        self.state_id: str | None = None
         """Names the file of the current state. None if the state is empty."""
         self.log = self._path(secrets.token_hex(_ID_BYTES), ".log")
         with self._writing():
@@ -37,7 +37,7 @@ class Site:
             self._log_fd = _create(self.log)
         self._delete_old_files()
 
-    def load(self, state_id: Optional[str]) -> Optional[bytes]:
+    def load(self, state_id: str | None) -> bytes | None:
         """Makes a state of an earlier attempt the current one. Returns None if it isn't on this
         machine."""
         if state_id is None:
@@ -50,7 +50,7 @@ class Site:
         self.state_id = state_id
         return path.read_bytes()
 
-    def store(self, state: bytes) -> Optional[str]:
+    def store(self, state: bytes) -> str | None:
         """Makes a new state the current one, and returns the id of the old one. That stays until
         `discard`."""
         new_id = secrets.token_hex(_ID_BYTES) if state else None
@@ -64,7 +64,7 @@ class Site:
         self.state_id = new_id
         return old_id
 
-    def discard(self, state_id: Optional[str]) -> None:
+    def discard(self, state_id: str | None) -> None:
         if state_id is not None:
             self._path(state_id, ".state").unlink(missing_ok=True)
 

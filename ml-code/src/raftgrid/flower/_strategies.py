@@ -4,7 +4,8 @@ arrays."""
 from __future__ import annotations
 
 import functools
-from typing import Any, Callable, Optional
+from collections.abc import Callable
+from typing import Any
 
 from flwr.app import ArrayRecord, Context
 from flwr.compat.common.recorddict_compat import parameters_to_arrayrecord
@@ -28,7 +29,7 @@ class FinalArrays:
     """Remembers the arrays of the strategy that finished last. Flower has no place for them."""
 
     def __init__(self) -> None:
-        self._arrays: Optional[ArrayRecord] = None
+        self._arrays: ArrayRecord | None = None
         _after(Strategy, "start", self._keep_result)
         _after(legacy.Server, "fit", self._keep_parameters)
 
@@ -38,7 +39,7 @@ class FinalArrays:
     def _keep_parameters(self, _: Any, server: Any, *__: Any) -> None:
         self._arrays = parameters_to_arrayrecord(server.parameters, keep_input=True)
 
-    def get(self, context: Context) -> Optional[ArrayRecord]:
+    def get(self, context: Context) -> ArrayRecord | None:
         """A workflow keeps its arrays in the state."""
         return self._arrays or context.state.array_records.get(MAIN_PARAMS_RECORD)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import time
 import traceback
-from typing import Any, Dict, Optional, Tuple
+from typing import Any
 
 from flwr.app import Message, Metadata
 from flwr.common.constant import SUPERLINK_NODE_ID, ErrorCode
@@ -55,7 +55,7 @@ def run_supernode(settings: Settings, node: int) -> None:
 
 def _answer_reproducibly(mail: Mail, client: _Client, node: int) -> None:
     first = _count_replies(mail, node)
-    stored: Optional[Payload] = mail.get(reply_key(node, first - 1))["state"] if first else None
+    stored: Payload | None = mail.get(reply_key(node, first - 1))["state"] if first else None
     state = b"" if stored is None else mail.load(stored)
     for number in itertools.count(first):
         sent = mail.wait(message_key(node, number))
@@ -78,8 +78,8 @@ def _answer_privately(
     client: _Client,
     node: int,
     site: Site,
-    state: Optional[bytes],
-    released: Optional[int],
+    state: bytes | None,
+    released: int | None,
 ) -> None:
     """state: None if it is lost. released: the last message whose reply an earlier attempt began to
     send."""
@@ -141,7 +141,7 @@ class _Client:
             new_secret() if public is None else shard_seed(public, step, self._node + 1)
         )
 
-    def _load(self) -> Optional[Dict[str, Any]]:
+    def _load(self) -> dict[str, Any] | None:
         self._seed(0)
         try:
             self._client_app = self._app.load("clientapp")
@@ -152,8 +152,8 @@ class _Client:
         return None
 
     def answer(
-        self, number: int, sent: Dict[str, Any], content: bytes, state: bytes
-    ) -> Tuple[Dict[str, Any], bytes, bytes]:
+        self, number: int, sent: dict[str, Any], content: bytes, state: bytes
+    ) -> tuple[dict[str, Any], bytes, bytes]:
         """Returns the fields of the reply, its content, and the new state."""
         self._load_error = self._load_error and self._load()
         if self._load_error:
@@ -182,10 +182,10 @@ class _Client:
             return _raised(ErrorCode.CLIENT_APP_RAISED_EXCEPTION, error), b"", state
 
 
-def _raised(code: int, error: BaseException) -> Dict[str, Any]:
+def _raised(code: int, error: BaseException) -> dict[str, Any]:
     traceback.print_exception(error)
     return _error(code, f"{type(error).__name__}: {error}")
 
 
-def _error(code: int, reason: Optional[str]) -> Dict[str, Any]:
+def _error(code: int, reason: str | None) -> dict[str, Any]:
     return {"error": [code, reason and TASK_SECRETS.text(reason)[:ERROR_CHARACTERS_MAX]]}

@@ -5,7 +5,8 @@ from __future__ import annotations
 
 import threading
 import time
-from typing import Any, Callable, List
+from collections.abc import Callable
+from typing import Any
 
 from .._common.services import Service
 from .._generated import job_pb2, task_pb2, types_pb2
@@ -49,7 +50,7 @@ def end_after_the_server(
     exit_now(0)
 
 
-def absent_nodes(mail: Mail, settings: Settings) -> List[int]:
+def absent_nodes(mail: Mail, settings: Settings) -> list[int]:
     """Returns the SuperNodes without a worker. Unless the run has `min_nodes`, it waits for their
     first start."""
     request = job_pb2.GetJobRequest(job_id=settings.job)

@@ -5,8 +5,9 @@ from __future__ import annotations
 import argparse
 import signal
 import sys
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Optional, Sequence
+from typing import Any
 
 from ..errors import RaftgridError
 from . import _machine, _parts, _report
@@ -15,7 +16,7 @@ from ._verdict import Result
 _SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
-def main(words: Optional[Sequence[str]] = None) -> int:
+def main(words: Sequence[str] | None = None) -> int:
     args = _parse(words)
     try:
         machine = _machine.find(args.rehearse, args.simulator, args.millions)
@@ -46,7 +47,7 @@ def _interrupt(*_: Any) -> None:
     raise KeyboardInterrupt
 
 
-def _parse(words: Optional[Sequence[str]]) -> argparse.Namespace:
+def _parse(words: Sequence[str] | None) -> argparse.Namespace:
     about = "Train with kills on one or two GPUs for up to 30 minutes, and write a report."
     parser = argparse.ArgumentParser("python -m raftgrid.gpu_report", description=about)
     add = parser.add_argument

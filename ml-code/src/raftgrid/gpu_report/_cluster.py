@@ -12,8 +12,9 @@ import os
 import subprocess
 import sys
 import time
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, Callable, Dict, Iterator, List
+from typing import Any
 
 from ..client import _gridctl, local_cluster
 from ..errors import RaftgridError
@@ -29,7 +30,7 @@ class Cluster:
         self.machine = machine
         self.folder = folder
         self._deadline_s = deadline_s
-        self._workers: Dict[str, subprocess.Popen[bytes]] = {}
+        self._workers: dict[str, subprocess.Popen[bytes]] = {}
 
     def run(self, *words: object) -> str:
         """Returns the output of a program. Raises RaftgridError if it fails or takes too long."""
@@ -56,7 +57,7 @@ class Cluster:
 
     def start_worker(self, name: str) -> None:
         gpus = self.machine.gpus
-        flags: List[Any] = [
+        flags: list[Any] = [
             *("--node-id", name, "--dir", self.folder / name, "--python", sys.executable),
             *("--endpoints", os.environ["RAFTGRID_ENDPOINTS"], "--preset", "local", "--slots", "2"),
             *("--advertise-addr", "127.0.0.1", "--http-addr", "off"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import platform
 import subprocess
-from typing import Any, Dict, List, NamedTuple, Optional
+from typing import Any, NamedTuple
 
 import raftgrid
 
@@ -16,16 +16,16 @@ _QUERY_TIMEOUT_S = 30
 
 
 class Machine(NamedTuple):
-    gpus: List[str]
+    gpus: list[str]
     """One or two UUIDs, and none in a rehearsal. They are private."""
-    facts: Dict[str, str]
+    facts: dict[str, str]
     millions: int
     """Of parameters, in the measured sync."""
     simulator: str = ""
     """The module that adds a device to PyTorch in a rehearsal."""
 
 
-def find(is_rehearsal: bool, simulator: str, millions: Optional[int]) -> Machine:
+def find(is_rehearsal: bool, simulator: str, millions: int | None) -> Machine:
     """Raises RaftgridError if PyTorch, gridctl or a GPU is missing."""
     try:
         import torch
@@ -51,7 +51,7 @@ def find(is_rehearsal: bool, simulator: str, millions: Optional[int]) -> Machine
     return Machine(gpus, {**facts, **_gpu_facts(torch, cards[0], gpus)}, millions or 100)
 
 
-def _gpu_facts(torch: Any, card: Any, gpus: List[str]) -> Dict[str, str]:
+def _gpu_facts(torch: Any, card: Any, gpus: list[str]) -> dict[str, str]:
     query = ["nvidia-smi", f"--id={gpus[0]}", "--format=csv,noheader"]
     has_nccl = torch.distributed.is_available() and torch.distributed.is_nccl_available()
     return {

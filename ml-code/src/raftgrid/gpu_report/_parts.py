@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import statistics
 import sys
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Callable, Dict, Sequence
 
 from . import _cluster, _verdict
 from ._cluster import Cluster
@@ -56,7 +56,7 @@ def _sync(cluster: Cluster) -> Result:
     return Result(f"{size}; medians: {', '.join(times)}")
 
 
-PARTS: Dict[str, Part] = {
+PARTS: dict[str, Part] = {
     "torchrun with DDP": partial(_with_kills, "ddp.py", _TORCHRUN),
     "raftgrid.Run": partial(_with_kills, "loop.py", "train --shards 2".split()),
     "job.rounds()": partial(_with_kills, "rounds.py", "train --shards 2 --rounds 24".split()),

@@ -6,8 +6,9 @@ import contextlib
 import json
 import re
 import shutil
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Callable, Dict
+from typing import Any
 
 from ..client import Client
 from ..errors import RaftgridError
@@ -68,23 +69,23 @@ class Training:
         audit = self._cluster.gridctl("job", "audit", self._name, *acks)
         return Outcome(job["model_sha256"], audit, self.final())
 
-    def final(self) -> Dict[str, Any]:
+    def final(self) -> dict[str, Any]:
         return json.loads((self.folder / "final").read_text())
 
     def _has_ended(self) -> bool:
         return (self.folder / "final").exists()
 
-    def _is_ready_for_kill(self, job: Dict[str, Any]) -> bool:
+    def _is_ready_for_kill(self, job: dict[str, Any]) -> bool:
         all_hold = all((self.folder / f"held-{name}").exists() for name in WORKERS)
         return job["phase"] == "completed" or (all_hold and bool(_progress(job)))
 
-    def _describe(self) -> Dict[str, Any]:
+    def _describe(self) -> dict[str, Any]:
         job = self._cluster.gridctl("job", "describe", self._name)
         if job["phase"] in ("failed", "paused", "cancelled", "rejected"):
             raise RaftgridError(f"its phase is {job['phase']}: {job['reason']}")
         return job
 
-    def _wait_until(self, what: str, condition: Callable[[Dict[str, Any]], bool]) -> None:
+    def _wait_until(self, what: str, condition: Callable[[dict[str, Any]], bool]) -> None:
         try:
             self._cluster.wait_until(what, lambda: condition(self._describe()))
         except RaftgridError as error:
@@ -99,7 +100,7 @@ class Training:
         return ""
 
 
-def _progress(job: Dict[str, Any]) -> str:
+def _progress(job: dict[str, Any]) -> str:
     if job["type"] == "train":
         return f"round {job['rounds_committed']}" if job["rounds_committed"] else ""
     newest = (job["checkpoints"] or {}).get("newest")

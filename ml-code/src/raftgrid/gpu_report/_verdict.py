@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Dict, NamedTuple
+from typing import Any, NamedTuple
 
 
 class Result(NamedTuple):
@@ -16,9 +16,9 @@ class Outcome(NamedTuple):
     """Of a job that has completed."""
 
     sha256: str
-    audit: Dict[str, Any]
+    audit: dict[str, Any]
     """The output of a `gridctl job audit` that has succeeded. A torchrun job has none."""
-    final: Dict[str, Any]
+    final: dict[str, Any]
     """What the script has noted at its end."""
 
 

@@ -14,7 +14,8 @@ from __future__ import annotations
 
 import numbers
 import zlib
-from typing import Any, Dict, List, Mapping, Optional
+from collections.abc import Mapping
+from typing import Any
 
 import numpy as np
 import torch
@@ -25,9 +26,9 @@ from ..errors import ScriptRefused
 from ._declared import Declared
 from ._generators import LOADERS, States
 
-Values = Dict[str, Any]
+Values = dict[str, Any]
 """The part `values` of a rank's state."""
-Checksums = Dict[str, Dict[Any, int]]
+Checksums = dict[str, dict[Any, int]]
 """By kind of value, and by name."""
 _KINDS = ("items", "objects")
 _CHANGED = None
@@ -60,9 +61,9 @@ def checksums(declared: Declared) -> Checksums:
 def baseline(
     round: int,
     declared: Declared,
-    before: Optional[Checksums] = None,
-    earlier: Optional[Mapping[str, Any]] = None,
-) -> Dict[str, Any]:
+    before: Checksums | None = None,
+    earlier: Mapping[str, Any] | None = None,
+) -> dict[str, Any]:
     """Describes the first state after an evaluation. It shows later what the batches change.
 
     before: from the sync before that evaluation.
@@ -87,7 +88,7 @@ def baseline(
     }
 
 
-def note_changes(baseline: Dict[str, Any], declared: Declared) -> None:
+def note_changes(baseline: dict[str, Any], declared: Declared) -> None:
     """Call it for each later state. A cyclic value may be back at its baseline in one of them."""
     objects = {key: each.state_dict() for key, each in declared.schedulers.items()}
     for kind, values in ("items", declared.values.items), ("objects", objects):
@@ -112,7 +113,7 @@ class Adoption:
     """
 
     def __init__(
-        self, shard: int, island: Island, declared: Declared, donor: Values, own: Optional[Values]
+        self, shard: int, island: Island, declared: Declared, donor: Values, own: Values | None
     ) -> None:
         self._shard = shard
         self._donor = donor
@@ -152,7 +153,7 @@ class Adoption:
                         "for the batches and one for the evaluations"
                     )
 
-    def kept_names(self) -> List[str]:
+    def kept_names(self) -> list[str]:
         """Names the values that the shard doesn't get from the donor. Call it before `values`."""
         if self._own is None or self.has_missed_evaluation:
             return []
@@ -190,7 +191,7 @@ class Adoption:
         }
         return {**seeds, **self._only_common(states)}
 
-    def marks(self, donor: Mapping[int, States], own: Mapping[int, States]) -> Dict[int, States]:
+    def marks(self, donor: Mapping[int, States], own: Mapping[int, States]) -> dict[int, States]:
         """Returns the marks for a `Cursor`. With another order than before, the shard would use
         some rows twice.
 
@@ -202,17 +203,17 @@ class Adoption:
         return {name: state for name, state in states.items() if name in self._common}
 
 
-def _first_generators(declared: Declared) -> Dict[str, int]:
+def _first_generators(declared: Declared) -> dict[str, int]:
     return {name: checksum(state) for name, state in declared.first_generators.items()}
 
 
-def _with_changes_of(donor: Mapping[str, Any], own: Dict[str, Any]) -> Dict[str, Any]:
+def _with_changes_of(donor: Mapping[str, Any], own: dict[str, Any]) -> dict[str, Any]:
     """Returns a shard's own baseline, in which it has noted the changes that it has missed."""
     for kind in _KINDS:
         own[kind].update({key: each for key, each in donor[kind].items() if each is _CHANGED})
     return own
 
 
-def _by_kind(values: Values) -> Dict[str, Dict[Any, Any]]:
+def _by_kind(values: Values) -> dict[str, dict[Any, Any]]:
     declared = values["declared"]
     return {"items": declared["values"]["items"], "objects": declared["objects"]}

@@ -6,14 +6,15 @@ from __future__ import annotations
 import json
 import numbers
 import zlib
-from typing import Any, Dict, Iterator, Mapping, Optional, Tuple
+from collections.abc import Iterator, Mapping
+from typing import Any
 
 import torch
 
 from .._common.limits import COUNTERS_BYTES_MAX
 from ._declared import Declared
 
-Numbers = Dict[str, Any]
+Numbers = dict[str, Any]
 """By a checksum of their paths."""
 _STATE = "run.state"
 
@@ -37,7 +38,7 @@ class Counters:
             if key in self._changed or self._marked.get(key) != value
         }
 
-    def changed(self) -> Optional[Numbers]:
+    def changed(self) -> Numbers | None:
         """Returns those that the step has changed, or None if they don't fit into a message."""
         self.observe()
         return self._changed if len(json.dumps(self._changed)) <= COUNTERS_BYTES_MAX else None
@@ -63,7 +64,7 @@ class Counters:
         leaves = (leaf for name, tree in self._trees().items() for leaf in _leaves(tree, name))
         return {key: _plain(parent[item]) for key, parent, item in leaves}
 
-    def _trees(self) -> Dict[str, Any]:
+    def _trees(self) -> dict[str, Any]:
         declared = self._declared
         return {
             **{name: each.state_dict() for name, each in declared.schedulers.items()},
@@ -72,7 +73,7 @@ class Counters:
         }
 
 
-def _leaves(tree: Any, path: str) -> Iterator[Tuple[str, Any, Any]]:
+def _leaves(tree: Any, path: str) -> Iterator[tuple[str, Any, Any]]:
     """Yields the key of each number or tuple of numbers, its container, and its index there."""
     is_history = isinstance(tree, list) and path.startswith(_STATE)
     if is_history or not isinstance(tree, (dict, list)):

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from typing import Any, Dict, Iterator, Mapping, Optional
+from collections.abc import Iterator, Mapping
+from typing import Any
 
 from .._trainer.replay_viewer import VIEWER
 from ..errors import ScriptRefused
@@ -24,15 +25,15 @@ class Cursor:
     """
 
     def __init__(
-        self, loader: Any, generators: Mapping[str, Any], batches: Optional[Iterator[Any]] = None
+        self, loader: Any, generators: Mapping[str, Any], batches: Iterator[Any] | None = None
     ) -> None:
         self.fetched = 0
-        self.first_number: Optional[int] = None
+        self.first_number: int | None = None
         """The first batch, if it is the number of a step."""
         self._loader = loader
         self._generators = {**generators, **_generators.of_loader(loader)}
         self._batches = batches
-        self._marks: Dict[int, _generators.States] = {}
+        self._marks: dict[int, _generators.States] = {}
         """By the number of their fetch."""
 
     def __iter__(self) -> Cursor:
@@ -61,7 +62,7 @@ class Cursor:
         self.fetched += 1
         return batch
 
-    def marks(self, with_next: bool = True) -> Dict[int, _generators.States]:
+    def marks(self, with_next: bool = True) -> dict[int, _generators.States]:
         """Returns what `seek` needs. with_next: the next fetch follows at once."""
         upcoming = {self.fetched: _generators.capture(self._generators)} if with_next else {}
         return {**upcoming, **self._marks}

@@ -7,8 +7,9 @@ import math
 import os
 import random
 import zlib
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, Iterator, List, Mapping, Optional, Sequence
+from typing import Any
 
 import numpy as np
 import torch
@@ -34,7 +35,7 @@ class Rows(Dataset):
     """
 
     def __init__(
-        self, dataset: Any, total: int, shard: int, num_shards: int, consecutive: Optional[bool]
+        self, dataset: Any, total: int, shard: int, num_shards: int, consecutive: bool | None
     ) -> None:
         self.dataset = dataset
         self._rows = partial(_rows, total, shard, num_shards)
@@ -67,7 +68,7 @@ class Rows(Dataset):
             return self.dataset[[rows[each] for each in index]]
         return self.dataset[self._read(1)[index]]
 
-    def __getitems__(self, indices: Sequence[int]) -> List[Any]:
+    def __getitems__(self, indices: Sequence[int]) -> list[Any]:
         return torch.utils.data.Subset(self.dataset, self._read(len(indices))).__getitems__(indices)
 
     def _read(self, count: int) -> range:
@@ -108,7 +109,7 @@ class Stream(IterableDataset):
             yield first
         yield from rows
 
-    def first_row(self) -> Optional[float]:
+    def first_row(self) -> float | None:
         """Returns the checksum of the row with which the newest pass began."""
         checksum = self._first_row.item()
         return None if math.isnan(checksum) else checksum
@@ -122,7 +123,7 @@ def split(
     data: Any,
     shard: int,
     num_shards: int,
-    consecutive: Optional[bool] = None,
+    consecutive: bool | None = None,
     is_even: bool = False,
 ) -> Any:
     """See `Run.shard_of`. is_even: leave out the `surplus`."""
@@ -151,7 +152,7 @@ def arrange_for(loader: Any) -> None:
     loader.dataset.arrange(is_read_in_order=isinstance(sampler, SequentialSampler))
 
 
-def fingerprint(data: Any) -> List[float]:
+def fingerprint(data: Any) -> list[float]:
     """Returns the length of a data set, and a checksum of some rows. A stream has neither, and rows
     that change from one reading to the next have no checksum."""
     if is_stream(data):

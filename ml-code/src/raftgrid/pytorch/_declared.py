@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any, Dict, List, Mapping
+from collections.abc import Mapping
+from typing import Any
 
 import torch
 
@@ -15,20 +16,20 @@ class Declared:
     """Modules and parameters are averaged. All else belongs to the shard."""
 
     def __init__(self) -> None:
-        self.modules: Dict[str, Any] = {}
-        self.tensors: List[Any] = []
-        self.optimizers: List[Any] = []
-        self.generators: Dict[str, Any] = {}
+        self.modules: dict[str, Any] = {}
+        self.tensors: list[Any] = []
+        self.optimizers: list[Any] = []
+        self.generators: dict[str, Any] = {}
         self.first_generators: _generators.States = {}
         """Their states when they were declared."""
-        self.schedulers: Dict[str, Any] = {}
+        self.schedulers: dict[str, Any] = {}
         """And the script's other objects with a state, except optimizers."""
         self.values = Values()
-        self._stateful: Dict[str, Any] = {}
-        self._settings: Dict[str, _settings.Settings] = {}
+        self._stateful: dict[str, Any] = {}
+        self._settings: dict[str, _settings.Settings] = {}
 
     @property
-    def optimizer_names(self) -> List[str]:
+    def optimizer_names(self) -> list[str]:
         return list(self._settings)
 
     def add(self, name: str, value: Any) -> None:
@@ -80,7 +81,7 @@ class Declared:
             raise ScriptRefused("there is nothing to train: pass the model as the first argument")
         return next(iter(joined.values())) if len(joined) == 1 else joined
 
-    def state_dict(self) -> Dict[str, Any]:
+    def state_dict(self) -> dict[str, Any]:
         """Raises ScriptRefused if a new process couldn't load it."""
         for name, groups in self._settings.items():
             if len(self._stateful[name].param_groups) != len(groups):

@@ -7,8 +7,9 @@ import itertools
 import os
 import shutil
 import tempfile
+from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Dict, Iterable, Iterator, NamedTuple, Tuple
+from typing import NamedTuple
 
 from .._common.limits import DATA_SET_FILES_MIN
 from .._generated.wire_limits import SMALL_STATE_BYTES_MAX
@@ -33,7 +34,7 @@ class Output:
     def __init__(self, root: Path) -> None:
         self.root = root.resolve()
         self._initial = dict(self._versions())
-        self._copies: Dict[Tuple[str, _Version], Snapshot] = {}
+        self._copies: dict[tuple[str, _Version], Snapshot] = {}
 
     def save(self) -> Snapshot:
         """Copies only the files that have changed since the last call."""
@@ -75,7 +76,7 @@ class Output:
             if opened in written:
                 os.lseek(descriptor, 0, os.SEEK_END)  # a log that the script has opened again
 
-    def _links(self) -> Iterator[Tuple[str, str]]:
+    def _links(self) -> Iterator[tuple[str, str]]:
         """Yields the links within the output, such as `best`, with their relative targets."""
         for path in self.root.rglob("*") if self.root.is_dir() else ():
             if self._is_inner_link(path):
@@ -84,7 +85,7 @@ class Output:
     def _is_inner_link(self, path: Path) -> bool:
         return path.is_symlink() and path.resolve().is_relative_to(self.root)
 
-    def _restore_links(self, links: Dict[str, str]) -> None:
+    def _restore_links(self, links: dict[str, str]) -> None:
         for name, target in links.items():
             folder, base = os.path.split(name)
             path = self._path_of(folder) / base
@@ -102,7 +103,7 @@ class Output:
             )
         return path
 
-    def _versions(self) -> Iterator[Tuple[str, _Version]]:
+    def _versions(self) -> Iterator[tuple[str, _Version]]:
         for path in self.root.rglob("*") if self.root.is_dir() else [self.root]:
             with contextlib.suppress(FileNotFoundError):
                 if path.is_file() and not self._is_inner_link(path):
@@ -137,10 +138,10 @@ class OtherFiles(Output):
             if next(itertools.islice(files, DATA_SET_FILES_MIN, None), None):
                 self._skipped.add(top)
 
-    def _links(self) -> Iterator[Tuple[str, str]]:
+    def _links(self) -> Iterator[tuple[str, str]]:
         return iter(())
 
-    def _versions(self) -> Iterator[Tuple[str, _Version]]:
+    def _versions(self) -> Iterator[tuple[str, _Version]]:
         for path in () if self.root in self._skipped else self._below(self.root):
             with contextlib.suppress(FileNotFoundError):
                 yield str(path.relative_to(self.root)), _version(path)
@@ -182,7 +183,7 @@ def _copy(path: Path) -> Snapshot:
         return Snapshot.of_file(copy)
 
 
-def _open_files() -> Iterator[Tuple[int, str]]:
+def _open_files() -> Iterator[tuple[int, str]]:
     for link in Path("/proc/self/fd").glob("*"):
         with contextlib.suppress(OSError):
             yield int(link.name), os.readlink(link)

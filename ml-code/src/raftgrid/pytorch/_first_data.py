@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from typing import List
 
 from .._trainer.backend import Backend
 from .._trainer.folder_backend import FolderBackend
@@ -13,7 +12,7 @@ from ..kv import Keys
 from . import _data, _messages
 
 
-def compare(backend: Backend, shard: int, fingerprint: List[float]) -> None:
+def compare(backend: Backend, shard: int, fingerprint: list[float]) -> None:
     """Raises ScriptRefused if the first shard that came here has other data. It waits for none."""
     own = json.dumps([shard, fingerprint]).encode()
     first_shard, first = json.loads(_first_value(backend, own))

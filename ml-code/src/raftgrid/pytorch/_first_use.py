@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import os
 import threading
-from typing import Any, Callable, Dict, Iterable, Optional, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
 
 import torch
 
@@ -41,7 +42,7 @@ class FirstUse:
             function: Callable[..., Any],
             _types: Any,
             args: Sequence[Any] = (),
-            kwargs: Optional[Dict[str, Any]] = None,
+            kwargs: dict[str, Any] | None = None,
         ) -> Any:
             return self._call(lambda: function(*args, **(kwargs or {})))
 

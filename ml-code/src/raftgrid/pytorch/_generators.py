@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import itertools
 import random
-from typing import Any, Dict, Iterator, List, Mapping, TypeVar
+from collections.abc import Iterator, Mapping
+from typing import Any, TypeVar
 
 import numpy as np
 import torch
@@ -12,7 +13,7 @@ import torch
 from .._tensors import gpu_copies
 
 T = TypeVar("T")
-States = Dict[str, Any]
+States = dict[str, Any]
 """By the names of their generators. A whole number is a seed."""
 LOADERS = "generators of loaders"
 """The name under which a loop declares `OfLoaders`."""
@@ -53,7 +54,7 @@ def restore(states: States, own: Mapping[str, Any]) -> None:
             gpu.set_rng_state(other, index)
 
 
-def _other_gpus(gpu: Any) -> List[int]:
+def _other_gpus(gpu: Any) -> list[int]:
     """A model may be on any card, and on several, without `set_device`."""
     if not hasattr(gpu, "get_rng_state_all"):
         return []
@@ -92,7 +93,7 @@ def unwrapped(loader: Any) -> Any:
     return getattr(loader, "iterable", loader)
 
 
-def of_loader(loader: Any, path: str = "loader") -> Dict[str, Any]:
+def of_loader(loader: Any, path: str = "loader") -> dict[str, Any]:
     """Returns the generators that a DataLoader and its samplers were given."""
     loader = unwrapped(loader)
     generator = getattr(loader, "generator", None)
@@ -109,7 +110,7 @@ class OfLoaders:
     loader only after it has loaded its state."""
 
     def __init__(self) -> None:
-        self._attached: Dict[str, Any] = {}
+        self._attached: dict[str, Any] = {}
         self._pending: States = {}
 
     def attach(self, number: int, loader: Any) -> None:
@@ -133,7 +134,7 @@ def _seed_of(generator: Any) -> Any:
     return generator.initial_seed() if isinstance(generator, torch.Generator) else None
 
 
-def _with_globals(own: Mapping[str, Any]) -> Dict[str, Any]:
+def _with_globals(own: Mapping[str, Any]) -> dict[str, Any]:
     return {
         "global random": random,
         "global numpy": np.random,

@@ -6,7 +6,8 @@ equal, and different ones stay different.
 
 from __future__ import annotations
 
-from typing import Any, Mapping, Set
+from collections.abc import Mapping
+from typing import Any
 
 import torch
 from torch.utils.data.distributed import DistributedSampler
@@ -21,7 +22,7 @@ class JobSeed:
     def __init__(self, seed: int) -> None:
         # The script may have taken it from `job.seed`.
         self._seed = 0 if seed == torch.initial_seed() else seed
-        self._mixed: Set[int] = set()
+        self._mixed: set[int] = set()
 
     def apply_to_loop(self, declared: Mapping[str, Any]) -> None:
         """Call it once, before the first loop."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Callable, Dict, List, Optional, Sequence
+from collections.abc import Callable, Sequence
 
 from .._common.limits import CARRIED_MODELS_MAX
 from .._tensors import tensor_file
@@ -28,9 +28,9 @@ class Journal:
         self.round = round
         self.state = state
         self.model_digest = model_digest
-        self.messages: List[List[Message]] = []
+        self.messages: list[list[Message]] = []
         """Of each round since."""
-        self._models: Dict[int, Optional[Snapshot]] = {round: None}
+        self._models: dict[int, Snapshot | None] = {round: None}
         """By their versions. None: only the cluster has it."""
 
     @classmethod
@@ -64,11 +64,11 @@ class Journal:
     def note_loaded(self, version: int) -> None:
         self._models.setdefault(version, None)
 
-    def carried_model(self, version: int) -> Optional[Params]:
+    def carried_model(self, version: int) -> Params | None:
         model = self._models.get(version)
         return None if model is None else tensor_file.from_bytes(bytes(model))
 
-    def _file(self, rounds: Sequence[List[Message]], models: Dict[int, Snapshot]) -> Snapshot:
+    def _file(self, rounds: Sequence[list[Message]], models: dict[int, Snapshot]) -> Snapshot:
         texts = [[message.encode().decode() for message in each] for each in rounds]
         parts = {
             "state": _parts.pack(self.state),

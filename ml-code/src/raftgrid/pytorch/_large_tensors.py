@@ -6,12 +6,13 @@ leaves no room for a second set. Any other tensor returns to the device that it 
 
 from __future__ import annotations
 
-from typing import Any, Container, Dict, Tuple
+from collections.abc import Container
+from typing import Any
 
-Values = Dict[str, Any]
+Values = dict[str, Any]
 
 
-def take_out(values: Values, optimizers: Container[str]) -> Tuple[Values, Values]:
+def take_out(values: Values, optimizers: Container[str]) -> tuple[Values, Values]:
     """Returns the other values, and the large ones. It doesn't change `values`."""
     objects = dict(values["declared"]["objects"])
     states = {}

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import enum
 import json
-from typing import Any, Dict, List, NamedTuple, Optional, Sequence
+from collections.abc import Sequence
+from typing import Any, NamedTuple
 
 from ..errors import ScriptRefused
 from . import _data
 
 
-class Kind(str, enum.Enum):
+class Kind(enum.StrEnum):
     """Why a shard syncs."""
 
     STEPS = "a sync between two batches"
@@ -32,21 +33,21 @@ class Message(NamedTuple):
     """The argument of `Run.mean`."""
     data: Sequence[float] = ()
     """The fingerprint of the whole data set."""
-    change: Optional[int] = None
+    change: int | None = None
     """A checksum of what the updates have changed in a sample of the weights. 0 is for nothing, and
     None for a message that wasn't sent."""
     epoch: Sequence[int] = ()
     """Names the epoch of `Run.epochs` that the shard is in."""
-    first_row: Optional[float] = None
+    first_row: float | None = None
     """A checksum of the row with which the current pass over a stream began."""
     shard: int = 0
     position: int = 0
     """In an elastic job: the batches of the pass that the shard has behind it after this sync."""
-    counters: Optional[Dict[str, Any]] = None
+    counters: dict[str, Any] | None = None
     """What a slow shard needs to skip to that position. None: it can't."""
     is_early: bool = False
     """The shard has skipped batches."""
-    counter_starts: Optional[int] = None
+    counter_starts: int | None = None
     """In the first round of an elastic job: see `Counters.starts`."""
 
     def encode(self) -> bytes:
@@ -58,11 +59,11 @@ class Message(NamedTuple):
         return cls(Kind[kind], *fields)
 
 
-def decode_all(messages: Sequence[bytes]) -> List[Message]:
+def decode_all(messages: Sequence[bytes]) -> list[Message]:
     return list(map(Message.decode, messages))
 
 
-def of_shard(messages: Sequence[Message], shard: int) -> Optional[Message]:
+def of_shard(messages: Sequence[Message], shard: int) -> Message | None:
     """Returns None if the shard has missed the round."""
     return next((each for each in messages if each.shard == shard), None)
 

@@ -7,7 +7,8 @@ that skips its finished epochs too would skip them twice, and complete the job t
 from __future__ import annotations
 
 import zlib
-from typing import Any, Dict, List, Mapping, Optional
+from collections.abc import Mapping
+from typing import Any
 
 import torch
 
@@ -16,7 +17,7 @@ from .._tensors import gpu_copies, torch_module
 from ..errors import ScriptRefused
 
 ADVICE = "loop over run.epochs(count), and remove the script's own resume"
-_loads: List[None] = []
+_loads: list[None] = []
 """Has an item for each `load_state_dict`. A copy or a pickle of the model takes the hook along, so
 that must be a plain function."""
 
@@ -28,11 +29,11 @@ class OwnResume:
     def __init__(self, module: Any) -> None:
         self._module = module
         self._given = _checksum(module)
-        self._restored: Optional[int] = None
+        self._restored: int | None = None
         self._first = self._given
         """What the first process of the shard has given."""
-        self._after_passes: List[int] = []
-        self._has_first_loaded: Optional[bool] = None
+        self._after_passes: list[int] = []
+        self._has_first_loaded: bool | None = None
         """Whether that process has loaded a model between `Run` and its loop."""
         self._hooks = [
             each.register_load_state_dict_post_hook(_note_load)
@@ -64,7 +65,7 @@ class OwnResume:
                 f"the finished epochs again: {ADVICE}"
             )
 
-    def state_dict(self) -> Dict[str, Any]:
+    def state_dict(self) -> dict[str, Any]:
         return {
             "first": self._first,
             "after passes": self._after_passes,

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Optional, Tuple
-
 from .._common.limits import GRACE_S_MIN, GRACE_SHARE
 from .._trainer.backend import Backend
 from . import _background
@@ -14,10 +12,10 @@ class Pace:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
         self._asked_round = -1
-        self._answer: Tuple[int, bytes] = (-1, b"")
+        self._answer: tuple[int, bytes] = (-1, b"")
         """A round and its pace. Another thread sets it."""
 
-    def if_late(self, round: int, done_share: float, elapsed_s: float) -> Optional[Message]:
+    def if_late(self, round: int, done_share: float, elapsed_s: float) -> Message | None:
         """Returns the message of a shard that has pushed, if half of the trainers have, and if this
         one would need more than the grace time. It doesn't wait.
 

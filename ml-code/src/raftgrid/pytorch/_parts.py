@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 import tempfile
 import zipfile
-from typing import Any, Dict, List, Mapping
+from collections.abc import Mapping
+from typing import Any
 
 import numpy as np
 import torch
@@ -14,7 +15,7 @@ from .._common.redaction import TASK_SECRETS
 from .._trainer.snapshot import Snapshot
 from ..errors import ScriptRefused
 
-Parts = Dict[str, Snapshot]
+Parts = dict[str, Snapshot]
 _LENGTH_BYTES = 8
 
 
@@ -80,7 +81,7 @@ def to_values(part: Snapshot, on_host: bool = False) -> Any:
         return torch.load(file, "cpu" if on_host else None, weights_only=True)
 
 
-def _numpy_globals() -> List[Any]:
+def _numpy_globals() -> list[Any]:
     """Returns what pickles of NumPy's numbers and arrays need, unless the script allows it too."""
     constructors = [np.zeros(1).__reduce__()[0], np.float64(0).__reduce__()[0]]
     dtypes = [type(np.dtype(code)) for code in "?bhilqBHILQefdU"]

@@ -14,8 +14,9 @@ import logging
 import sys
 import zlib
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Callable, Dict, List, NamedTuple, Optional
+from typing import Any, NamedTuple
 
 from .._common.limits import NEGLIGIBLE_WEIGHT
 from .._generated import exit_code
@@ -42,7 +43,7 @@ class Report(NamedTuple):
     """What only the ledger learns about a step."""
 
     metrics_json: str = "{}"
-    batches: Optional[BatchSpan] = None
+    batches: BatchSpan | None = None
     delay: int = 0
 
 
@@ -51,9 +52,9 @@ class _Sync:
     """A sync that has begun, but has not loaded the next model yet."""
 
     own: Message
-    next_step: Optional[Callable[[], StepInfo]] = None
+    next_step: Callable[[], StepInfo] | None = None
     """Waits for the next step. Only rank 0 has it, and only if the ledger lacks this gradient."""
-    next_state: Optional[Parts] = None
+    next_state: Parts | None = None
     """The state of the next round, if the script has reached a place for it."""
 
 
@@ -71,7 +72,7 @@ class Rounds:
         self.shard = assigned.shard
         self.is_elastic = assigned.is_elastic
         self.stopwatch = Stopwatch()
-        self._delayed: Optional[_Sync] = None
+        self._delayed: _Sync | None = None
         self._pace = Pace(self._backend)
         self._uploads = Uploads(self._backend, assigned)
         if start.held and self._island.rank == 0:
@@ -117,7 +118,7 @@ class Rounds:
             return True
         return self.journal.round == self.round and self._is_own_state and bool(self.journal.state)
 
-    def pace(self, updates: int, done_share: float) -> Optional[Message]:
+    def pace(self, updates: int, done_share: float) -> Message | None:
         """Call it after an update in an elastic job, outside of a delay. If the step ends here, it
         returns a message with the position at which the next one begins."""
         step = self._step
@@ -150,7 +151,7 @@ class Rounds:
         is_equal = self.weights.equals(self._model(self.round))
         return self._island.from_first(lambda: is_equal)
 
-    def state_of_weights(self, with_model: bool) -> Dict[str, Any]:
+    def state_of_weights(self, with_model: bool) -> dict[str, Any]:
         """See `Weights.state_dict`. The job's first gradients wait for their states, so these don't
         repeat the first model."""
         state = self.weights.state_dict(with_model)
@@ -201,7 +202,7 @@ class Rounds:
         except RaftgridError as error:
             _log.warning("raftgrid: the state behind the loop isn't stored: %s", error)
 
-    def sync(self, own: Message, report: Report) -> Optional[List[Message]]:
+    def sync(self, own: Message, report: Report) -> list[Message] | None:
         """Ends the round, and loads the next model. Returns the messages of all shards, or None if
         the job has ended without this sync. Raises ScriptRefused."""
         has_changed = False
@@ -235,7 +236,7 @@ class Rounds:
         overlaps = not isinstance(self._backend, ReplayBackend)
         self._delayed = self._send(own, report, overlaps)
 
-    def merge(self, has_updates: bool) -> Optional[List[Message]]:
+    def merge(self, has_updates: bool) -> list[Message] | None:
         """Waits for the next model, and merges the script's own with it. Returns what `sync` does,
         or no messages if an earlier process has begun this sync."""
         sync = self._delayed
@@ -253,7 +254,7 @@ class Rounds:
                 self.load_model()
         return messages
 
-    def await_push(self) -> Optional[Exception]:
+    def await_push(self) -> Exception | None:
         """Call it when the script leaves its loop, so that its last sync counts however long that
         takes. Returns the error of the push. Other ranks needn't call it."""
         if self._delayed is not None and self._delayed.next_step is not None:
@@ -285,7 +286,7 @@ class Rounds:
                 sync.next_step = self._start_push(result.raw, info, overlaps)
         return sync
 
-    def _receive(self, sync: _Sync) -> Optional[List[Message]]:
+    def _receive(self, sync: _Sync) -> list[Message] | None:
         own = sync.own
         if self.round == self._step.round:
             if not self._step.is_after_end:

@@ -3,18 +3,11 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable, Generator, Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import (
     Any,
-    Callable,
-    Dict,
-    Generator,
-    Iterable,
-    Iterator,
-    List,
-    Optional,
-    Tuple,
     TypeVar,
 )
 
@@ -35,7 +28,7 @@ from ._shard import EVERY_DEFAULT, Shard
 from ._weights import Averaging
 
 T = TypeVar("T")
-_Path = Tuple[int, ...]
+_Path = tuple[int, ...]
 """Names a loop or an epoch: (0, 3) is epoch 3 of the script's first loop, and (0, 3, 1) is the
 second loop in that epoch."""
 _OTHER_FILES = "/other files"
@@ -51,7 +44,7 @@ class _Scope:
     """How many its loop has."""
     generators: _generators.States = field(default_factory=dict)
     """At its start."""
-    means: List[float] = field(default_factory=list)
+    means: list[float] = field(default_factory=list)
     """What `Run.mean` has returned, outside of the loops in it."""
     loops: int = 0
     """How many have begun in it."""
@@ -117,7 +110,7 @@ class Run(Shard):
         model: Any,
         *objects: Any,
         every: int = EVERY_DEFAULT,
-        outer: Optional[Optimizer] = None,
+        outer: Optimizer | None = None,
         bits: int = 32,
         delay: int = 0,
         trained_later: Any = (),
@@ -130,12 +123,12 @@ class Run(Shard):
         """The number of the current batch in its loop, from 0. Unlike `enumerate`, it is right
         after a crash."""
         self._scopes = [_Scope()]
-        self._cursor: Optional[Cursor] = None
+        self._cursor: Cursor | None = None
         """Of the current loop over batches."""
-        self._pending_state: Optional[Parts] = None
+        self._pending_state: Parts | None = None
         """From before the current batch. If the loop ends there, a new process would find it empty,
         and its variables undefined."""
-        self._end_of_loop: Optional[Dict[str, Any]] = None
+        self._end_of_loop: dict[str, Any] | None = None
         """The place at which a loop has run to its end, until the next one begins."""
         self._loops_after_end = 0
         self._pass = BatchSpan("", 0, 0)
@@ -146,13 +139,13 @@ class Run(Shard):
         self._has_unsynced_batches = False
         self._has_left_loop = False
         """Early, and without a sync so far."""
-        self._first_use: Optional[FirstUse] = None
+        self._first_use: FirstUse | None = None
         self._has_synced_for_left_loop = False
         """And no loop or epoch has begun since."""
-        self._job_seed: Optional[JobSeed] = None
+        self._job_seed: JobSeed | None = None
         """None before the first loop."""
-        self._own_resume: Optional[_own_resume.OwnResume] = None
-        self._other_files: Optional[OtherFiles] = None
+        self._own_resume: _own_resume.OwnResume | None = None
+        self._other_files: OtherFiles | None = None
         self._loader_generators = _generators.OfLoaders()
         self._declared.add(_generators.LOADERS, self._loader_generators)
         self._watch(self._declared.optimizers)
@@ -261,7 +254,7 @@ class Run(Shard):
             values.end_iteration(before_loop)
             del self._scopes[depth:]
 
-    def _end_loop(self, place: Dict[str, Any]) -> None:
+    def _end_loop(self, place: dict[str, Any]) -> None:
         self._end_of_loop = place
         self._keep_final(place)
 
@@ -387,7 +380,7 @@ class Run(Shard):
             self._arrive()
         return cursor
 
-    def _check_first_step(self, cursor: Cursor, stored: Optional[int]) -> None:
+    def _check_first_step(self, cursor: Cursor, stored: int | None) -> None:
         if stored is not None and cursor.first_number != stored:
             self._refuse(
                 f"the loop began at step {stored}, but now begins at {cursor.first_number}. "
@@ -395,8 +388,8 @@ class Run(Shard):
             )
 
     def _train(
-        self, cursor: Cursor, loop: _Path, length: Optional[int]
-    ) -> Generator[Any, None, Optional[Message]]:
+        self, cursor: Cursor, loop: _Path, length: int | None
+    ) -> Generator[Any, None, Message | None]:
         """Returns a pace if the pass ends early."""
         has_synced = False
         while not self._has_ended:
@@ -437,7 +430,7 @@ class Run(Shard):
                 self._end_step(Kind.STEPS, cursor, pace)
         return None
 
-    def _end_step(self, kind: Kind, cursor: Cursor, pace: Optional[Message]) -> None:
+    def _end_step(self, kind: Kind, cursor: Cursor, pace: Message | None) -> None:
         """pace: of a shard that is ahead. This one then skips to its position."""
         if pace is None:
             self._sync(kind, counters=self._changed_counters())
@@ -450,7 +443,7 @@ class Run(Shard):
         cursor.skip_to(pace.position)
         self._counters.load(pace.counters or {})
 
-    def _pace(self, cursor: Cursor, length: Optional[int]) -> Optional[Message]:
+    def _pace(self, cursor: Cursor, length: int | None) -> Message | None:
         """Returns the message of a shard that is ahead, if this step must end early."""
         has_updated = self._updates > 0 and (self._has_stepped or not self._declared.optimizers)
         if self._rounds is None or not self._is_elastic or not has_updated or self._awaits_merge:
@@ -461,7 +454,7 @@ class Run(Shard):
         can_skip = pace is not None and pace.counters is not None and pace.position > cursor.fetched
         return pace if can_skip else None
 
-    def _changed_counters(self) -> Optional[Numbers]:
+    def _changed_counters(self) -> Numbers | None:
         if not self._is_elastic:
             return None
         counters = self._counters.changed()
@@ -472,7 +465,7 @@ class Run(Shard):
             )
         return counters
 
-    def _counter_starts(self) -> Optional[int]:
+    def _counter_starts(self) -> int | None:
         """After the first round, sums such as that of the tokens may differ between the shards."""
         is_first_round = self._rounds is not None and self._rounds.state_round == 0
         return self._counters.starts() if self._is_elastic and is_first_round else None
@@ -487,7 +480,7 @@ class Run(Shard):
         self._keep_pending_state()
         super()._merge()
 
-    def _watch(self, optimizers: List[Any]) -> None:
+    def _watch(self, optimizers: list[Any]) -> None:
         for optimizer in optimizers:
             # Accelerate wraps optimizers.
             getattr(optimizer, "optimizer", optimizer).register_step_post_hook(self._count_update)
@@ -497,7 +490,7 @@ class Run(Shard):
             self._has_stepped = True
             self._updates += 1
 
-    def _sync(self, kind: Kind, skipped: int = 0, counters: Optional[Numbers] = None) -> None:
+    def _sync(self, kind: Kind, skipped: int = 0, counters: Numbers | None = None) -> None:
         self._stop_watching()
         self._check_schedulers()
         self._has_left_loop = False
@@ -533,7 +526,7 @@ class Run(Shard):
         with self._refusals():
             checks.check_has_no_scheduler(any("initial_lr" in group for group in groups))
 
-    def _begin_loop(self) -> Optional[_Path]:
+    def _begin_loop(self) -> _Path | None:
         """Returns None if the loop is empty: the job or the stored state is behind it."""
         self._sync_left_loop()
         if self._job_seed is None:
@@ -565,7 +558,7 @@ class Run(Shard):
         if self._loops_after_end > EMPTY_LOOPS_MAX:
             self._refuse("the job has ended, but the outer loop goes on: loop over run.epochs")
 
-    def _place(self, path: _Path, cursor: Optional[Cursor] = None) -> Dict[str, Any]:
+    def _place(self, path: _Path, cursor: Cursor | None = None) -> dict[str, Any]:
         return {
             "path": path,
             "scopes": [vars(scope) for scope in self._scopes],
@@ -574,7 +567,7 @@ class Run(Shard):
             "first number": cursor.first_number if cursor else None,
         }
 
-    def _adopt_place(self, adoption: Adoption, place: Dict[str, Any], own: Dict[str, Any]) -> None:
+    def _adopt_place(self, adoption: Adoption, place: dict[str, Any], own: dict[str, Any]) -> None:
         is_same_pass = own.get("path") == place["path"]
         place["marks"] = adoption.marks(place["marks"], own["marks"] if is_same_pass else {})
         known = {scope["path"]: scope["generators"] for scope in own.get("scopes", ())}
@@ -603,7 +596,7 @@ def _name(loop: _Path) -> str:
     return f"epoch {epochs}" + (f", pass {loop[-1]}" if loop[-1] else "")
 
 
-def _length(loader: Any) -> Optional[int]:
+def _length(loader: Any) -> int | None:
     try:
         return len(loader)
     except TypeError:

@@ -6,9 +6,10 @@ get no effect, and no message.
 
 from __future__ import annotations
 
-from typing import Any, Dict, Iterable, List
+from collections.abc import Iterable
+from typing import Any
 
-Settings = List[Dict[str, Any]]
+Settings = list[dict[str, Any]]
 """Those that the script has given to each group of parameters."""
 
 
@@ -38,6 +39,6 @@ def apply_changes(optimizer: Any, old: Settings, new: Settings, schedulers: Iter
         group.update(changes)
 
 
-def _drives(scheduler: Any, group: Dict[str, Any]) -> bool:
+def _drives(scheduler: Any, group: dict[str, Any]) -> bool:
     groups = scheduler.optimizer.param_groups if hasattr(scheduler, "base_lrs") else ()
     return any(each is group for each in groups)

@@ -6,8 +6,9 @@ import atexit
 import contextlib
 import logging
 import os
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Dict, Iterator, List, Mapping, NoReturn, Optional, Sequence, Union
+from typing import Any, NoReturn
 
 import torch
 
@@ -51,27 +52,27 @@ class Shard:
         self._every = every
         self._averaging = averaging
         self._declared = Declared()
-        self._rounds: Optional[Rounds] = None
+        self._rounds: Rounds | None = None
         self._updates = 0
         """Since the last sync of the model."""
         self._synced_position = 0
         """In an elastic job: see `Message.position`."""
-        self._baseline: Optional[Dict[str, Any]] = None
+        self._baseline: dict[str, Any] | None = None
         """In an elastic job: see `_adoption.baseline`."""
-        self._before_evaluation: Optional[_adoption.Checksums] = None
+        self._before_evaluation: _adoption.Checksums | None = None
         """In an elastic job, until the next baseline."""
         self._awaits_merge = False
         """The model of the last sync is still on its way, because of the delay."""
         self._has_ended = False
         """The job has ended before this script's loop."""
-        self._target: Optional[Dict[str, Any]] = None
+        self._target: dict[str, Any] | None = None
         """The place of the stored state in the loop, until the script has reached it."""
-        self._fingerprint: Optional[List[float]] = None
-        self._streams: List[_data.Stream] = []
-        self._other_steps: Optional[OtherSteps] = None
+        self._fingerprint: list[float] | None = None
+        self._streams: list[_data.Stream] = []
+        self._other_steps: OtherSteps | None = None
         """Until the job's first sync."""
-        self._failures: Optional[Failures] = None
-        self._metrics: Dict[str, List[Any]] = {}
+        self._failures: Failures | None = None
+        self._metrics: dict[str, list[Any]] = {}
         self._warnings: set[str] = set()
         info = self._trainer.backend.info
         self._is_in_job = not self._trainer.is_local and info.num_shards > 0
@@ -108,7 +109,7 @@ class Shard:
         return self.shard == 0 and self._trainer.island.rank == 0
 
     @property
-    def state(self) -> Dict[Any, Any]:
+    def state(self) -> dict[Any, Any]:
         """Values of this shard that survive a crash, such as the best accuracy so far. They may be
         numbers, strings, tensors, arrays, lists and dicts."""
         return self._declared.values.items
@@ -117,7 +118,7 @@ class Shard:
     def _is_elastic(self) -> bool:
         return self._rounds is not None and self._rounds.is_elastic
 
-    def shard_of(self, data: Any, consecutive: Optional[bool] = None) -> Any:
+    def shard_of(self, data: Any, consecutive: bool | None = None) -> Any:
         """Returns this shard's part of the data.
 
         The shards together have each row once. While a stream is read, the global generators give
@@ -220,7 +221,7 @@ class Shard:
             **self._parts_of_ranks(new_place, adoption.values()),
         }
 
-    def _adopt_place(self, adoption: Adoption, place: Dict[str, Any], own: Dict[str, Any]) -> None:
+    def _adopt_place(self, adoption: Adoption, place: dict[str, Any], own: dict[str, Any]) -> None:
         """Changes what a donor's place must not give to this shard. `own` may be empty."""
         is_same_pass = own.get("epoch") == place["epoch"]
         place["marks"] = adoption.marks(place["marks"], own["marks"] if is_same_pass else {})
@@ -252,9 +253,7 @@ class Shard:
         module = self._declared.as_one_module()
         return Weights(self._trainer, module, self._averaging._replace(trained_later=later))
 
-    def _average(
-        self, kind: Kind, span: Optional[BatchSpan] = None, **fields: Any
-    ) -> List[Message]:
+    def _average(self, kind: Kind, span: BatchSpan | None = None, **fields: Any) -> list[Message]:
         """Replaces the model by the job's next one. Returns what `_exchange` does.
 
         span: the batches since the last sync. By default, each update counts as one.
@@ -307,7 +306,7 @@ class Shard:
             self._warnings.add(text)
             _log.warning("raftgrid: %s", text)
 
-    def _exchange(self, own: Message, span: Optional[BatchSpan] = None) -> List[Message]:
+    def _exchange(self, own: Message, span: BatchSpan | None = None) -> list[Message]:
         """Returns the messages of all shards, or only `own` if it doesn't wait for them."""
         if self._rounds is None:
             return [own]
@@ -334,7 +333,7 @@ class Shard:
         """A single shard has nothing to merge, and keeps the bits of its script."""
         return self._averaging.delay > 0 and self.num_shards > 1
 
-    def _note_result(self, messages: Optional[List[Message]]) -> None:
+    def _note_result(self, messages: list[Message] | None) -> None:
         assert self._rounds is not None
         if messages and _messages.have_same_batches(messages):
             self._warn_once(
@@ -359,7 +358,7 @@ class Shard:
         is_training = self._target is None and not self._has_ended
         return self._rounds is not None and is_training and not self._rounds.has_state
 
-    def _capture(self, place: Dict[str, Any], with_model: bool) -> Parts:
+    def _capture(self, place: dict[str, Any], with_model: bool) -> Parts:
         """Returns the state of all ranks.
 
         place: what a subclass needs to continue here. A new process gets it as `_target`.
@@ -371,7 +370,7 @@ class Shard:
         with self._rounds.stopwatch.paused():
             return self._copy_state(place, with_model or self._has_delay)
 
-    def _copy_state(self, place: Dict[str, Any], with_model: bool) -> Parts:
+    def _copy_state(self, place: dict[str, Any], with_model: bool) -> Parts:
         assert self._rounds is not None
         with self._refusals():
             declared = self._declared.state_dict()
@@ -399,7 +398,7 @@ class Shard:
             state[f"output {name}"] = output.save()
         return state
 
-    def _parts_of_ranks(self, place: Dict[str, Any], values: Dict[str, Any]) -> Parts:
+    def _parts_of_ranks(self, place: dict[str, Any], values: dict[str, Any]) -> Parts:
         values, large = _large_tensors.take_out(values, self._declared.optimizer_names)
         with self._refusals():
             own = {
@@ -410,8 +409,8 @@ class Shard:
         of_ranks = self._trainer.island.gather(own)
         return {name: part for each in of_ranks for name, part in each.items()}
 
-    def _values_of(self, state: Parts) -> Dict[str, Any]:
-        values: Dict[str, Any] = _parts.to_values(state[self._of_rank("values")])
+    def _values_of(self, state: Parts) -> dict[str, Any]:
+        values: dict[str, Any] = _parts.to_values(state[self._of_rank("values")])
         if large := state.get(self._of_rank("large tensors")):
             _large_tensors.put_back(values, _parts.to_values(large, on_host=True))
         return values
@@ -421,13 +420,13 @@ class Shard:
         with self._rounds.stopwatch.paused():
             self._rounds.keep(state)
 
-    def _keep_final(self, place: Dict[str, Any]) -> None:
+    def _keep_final(self, place: dict[str, Any]) -> None:
         """Call it behind a loop that has run to its end."""
         if self._rounds is not None and not self._has_ended:
             with self._rounds.stopwatch.paused():
                 self._rounds.keep_final(self._copy_state(place, with_model=True))
 
-    def _restore(self) -> Dict[str, Any]:
+    def _restore(self) -> dict[str, Any]:
         """Loads the stored state, and returns its values. The generators stay as they are, so that
         the code before the loop draws the same numbers in each process."""
         assert self._rounds is not None
@@ -442,7 +441,7 @@ class Shard:
         self._awaits_merge = values["awaits merge"]
         return values
 
-    def _restore_outputs(self, only: Optional[str] = None) -> None:
+    def _restore_outputs(self, only: str | None = None) -> None:
         assert self._rounds is not None
         with self._refusals():
             for name, output in self._own_outputs().items():
@@ -471,7 +470,7 @@ class Shard:
         if not any(path.is_relative_to(output.root) for output in self._outputs.values()):
             self._outputs[name] = Output(path)
 
-    def _is_in_output(self, folder: Union[str, Path]) -> bool:
+    def _is_in_output(self, folder: str | Path) -> bool:
         """Returns whether a folder is a part of an output of the job."""
         roots = [self._outputs[name].root for name in self._trainer.backend.info.outputs]
         return any(Path(folder).resolve().is_relative_to(root) for root in roots)
@@ -488,7 +487,7 @@ class Shard:
         """`gridctl job replay` must not replace what the main shard has saved or uploaded."""
         return self.shard == 0 and not isinstance(self._trainer.backend, ReplayBackend)
 
-    def _own_outputs(self) -> Dict[str, Output]:
+    def _own_outputs(self) -> dict[str, Output]:
         return self._outputs if self._trainer.island.rank == 0 else {}
 
     def _of_rank(self, name: str) -> str:
@@ -556,6 +555,6 @@ class Shard:
             self._trainer.backend.report_refusal(f"the script of shard {self.shard}: {reason}")
 
 
-def _mean(values: List[Any]) -> Any:
+def _mean(values: list[Any]) -> Any:
     wide = [each.float() if isinstance(each, torch.Tensor) else each for each in values]
     return sum(wide) / len(wide)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from typing import List, NamedTuple, Optional
+from typing import NamedTuple
 
 from .._common.limits import STATE_DOWNLOADS_MAX
 from .._generated import exit_code
@@ -17,12 +17,12 @@ _log = logging.getLogger("raftgrid")
 
 
 class Start(NamedTuple):
-    steps: List[StepInfo]
+    steps: list[StepInfo]
     """The committed steps since the state, and then the assigned one."""
     journal: Journal
-    held: Optional[Snapshot] = None
+    held: Snapshot | None = None
     """The file of the journal, if it is this shard's, and the cluster may lack it."""
-    outdated: Optional[Parts] = None
+    outdated: Parts | None = None
     """If the journal is a donor's: this shard's own last state, which may be empty."""
 
 

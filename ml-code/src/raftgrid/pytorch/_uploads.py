@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Optional
-
 from .._generated import wire_limits
 from .._trainer.backend import Backend, StateId, StepInfo, StoredState
 from .._trainer.snapshot import Snapshot
@@ -72,7 +70,7 @@ class Uploads:
     def _name_of_final(self, step: StepInfo) -> StateId:
         return StateId(self._shard, step.round, step.previous_digest)
 
-    def for_gradient(self, step: StepInfo, needs_main: bool) -> Optional[StoredState]:
+    def for_gradient(self, step: StepInfo, needs_main: bool) -> StoredState | None:
         """Returns what the gradient of a step names, or None if all states are too old."""
         oldest_round = max(step.round + 1 - wire_limits.REPLAYED_ROUNDS_MAX, 0)
         # After a crash in the evaluation, the shard must repeat it, and not take a later state.

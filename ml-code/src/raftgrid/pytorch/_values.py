@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any, Dict, Mapping
+from collections.abc import Mapping
+from typing import Any
 
 import numpy as np
 import torch
 
-Bindings = Dict[Any, Any]
+Bindings = dict[Any, Any]
 
 
 class Values:
@@ -37,7 +38,7 @@ class Values:
         self._made_again = before_loop
         self._seen = dict(self.items)
 
-    def state_dict(self) -> Dict[str, Any]:
+    def state_dict(self) -> dict[str, Any]:
         in_use = [key for key, each in self.items.items() if each is self._made_again.get(key)]
         return {"items": self.items, "made again": in_use}
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any, Dict, List, Mapping, NamedTuple, Optional
+from collections.abc import Mapping
+from typing import Any, NamedTuple
 
 import numpy as np
 import torch
@@ -21,7 +22,7 @@ from ..optimizer import Average, FedAvg, Optimizer
 class Averaging(NamedTuple):
     """The options of `Run` that decide the job's model."""
 
-    outer: Optional[Optimizer] = None
+    outer: Optimizer | None = None
     bits: int = 32
     trained_later: Any = ()
     delay: int = 0
@@ -90,7 +91,7 @@ class Weights:
             if name in parameters
         )
 
-    def tensors(self) -> List[torch.Tensor]:
+    def tensors(self) -> list[torch.Tensor]:
         """Returns all that a new model can change."""
         torch_module.reshard(self._module)
         return list(self._tensors().values())
@@ -122,7 +123,7 @@ class Weights:
     def _values(self, model: Params, loaded: Params, own: Params) -> Values:
         """loaded: `model` after the rounding to the dtypes of the module."""
         parameters = self._parameters()
-        values: Dict[str, Any] = {}
+        values: dict[str, Any] = {}
         for name in model:
             if name in parameters and self._sends_weights:
                 # The job's model keeps the digits that 16 bits can't hold, so small steps add up.
@@ -144,7 +145,7 @@ class Weights:
         }
         self._trainer.island.check_equal("values", replicated)
 
-    def state_dict(self, with_model: bool) -> Dict[str, Any]:
+    def state_dict(self, with_model: bool) -> dict[str, Any]:
         """Returns what the job's model doesn't say about this rank's module.
 
         with_model: the script may have changed its tensors since the last sync.
@@ -174,17 +175,17 @@ class Weights:
         for name, each in self._module.named_modules():
             each.training = state["training"].get(name, each.training)
 
-    def _parameters(self) -> Dict[str, Any]:
+    def _parameters(self) -> dict[str, Any]:
         return torch_module.parameters(self._module, self._frozen)
 
-    def _tensors(self) -> Dict[str, Any]:
+    def _tensors(self) -> dict[str, Any]:
         return {**self._parameters(), **torch_module.buffers(self._module, self._frozen)}
 
 
-def without_equal_tensors(tensors: Mapping[str, torch.Tensor], model: Params) -> Dict[str, Any]:
+def without_equal_tensors(tensors: Mapping[str, torch.Tensor], model: Params) -> dict[str, Any]:
     """Leaves out the float32 tensors that have the bits of the model. They must be on the host."""
 
-    def is_equal(own: torch.Tensor, other: Optional[np.ndarray]) -> bool:
+    def is_equal(own: torch.Tensor, other: np.ndarray | None) -> bool:
         is_plain = type(own) in (torch.Tensor, torch.nn.Parameter) and not own.is_sparse
         if not is_plain or own.dtype != torch.float32 or other is None or other.dtype != np.float32:
             return False
@@ -198,13 +199,13 @@ def _midpoint(one: torch.Tensor, other: torch.Tensor) -> torch.Tensor:
     return torch.where(one == other, one, one / 2 + other / 2)
 
 
-def _gradient(parameter: torch.Tensor) -> Optional[torch.Tensor]:
+def _gradient(parameter: torch.Tensor) -> torch.Tensor | None:
     """Those of FSDP2 are views of one buffer, which PyTorch can't save."""
     gradient = parameter.grad
     return gradient.clone() if torch_module.is_sharded(gradient) else gradient
 
 
-def _load_gradient(parameter: torch.Tensor, stored: Optional[torch.Tensor]) -> None:
+def _load_gradient(parameter: torch.Tensor, stored: torch.Tensor | None) -> None:
     """Keeps the tensor if it can, because a CUDA graph has its address."""
     own = parameter.grad
     if stored is None:

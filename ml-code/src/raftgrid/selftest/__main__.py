@@ -11,9 +11,9 @@ import signal
 import subprocess
 import sys
 import tempfile
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from typing import Dict, Optional, Sequence, Union
 
 from ..errors import RaftgridError
 from . import _recorder, _verdict
@@ -27,7 +27,7 @@ THREADS = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXP
 _NOT_INHERITED = ("RAFTGRID_TASK_API", "RAFTGRID_PRIVATE")
 
 
-def main(argv: Optional[Sequence[str]] = None) -> int:
+def main(argv: Sequence[str] | None = None) -> int:
     """Returns 0 for equal bits, 1 for a difference, 2 if it can't tell, and 130 after Ctrl-C.
     Raises SystemExit if an argument is invalid."""
     options = _parse(sys.argv[1:] if argv is None else argv)
@@ -132,7 +132,7 @@ def _check_loop(options: argparse.Namespace, folder: Folder, temporary: Path) ->
 
     processes = []  # `subprocess` would reap one that is no longer referenced
 
-    def launch(script: Path, copy: Path, variables: Dict[str, str]) -> int:
+    def launch(script: Path, copy: Path, variables: dict[str, str]) -> int:
         folder.copy_to(copy)
         if script.is_relative_to(options.folder):
             script = copy / script.relative_to(options.folder)
@@ -150,10 +150,10 @@ def _check_loop(options: argparse.Namespace, folder: Folder, temporary: Path) ->
 
 
 def _start(
-    words: Sequence[Union[str, Path]],
+    words: Sequence[str | Path],
     options: argparse.Namespace,
     copy: Path,
-    variables: Dict[str, str],
+    variables: dict[str, str],
 ) -> subprocess.Popen[bytes]:
     return subprocess.Popen(
         [sys.executable, *words, *options.arguments],
@@ -194,7 +194,7 @@ def _run(
     return recording
 
 
-def _environment(options: argparse.Namespace, folder: Path) -> Dict[str, str]:
+def _environment(options: argparse.Namespace, folder: Path) -> dict[str, str]:
     found = {name: value for name, value in os.environ.items() if name not in _NOT_INHERITED}
     found.update(
         REPRODUCIBLE, RAFTGRID_PLATFORM=options.platform, RAFTGRID_NUM_SHARDS=str(options.shards)

@@ -7,7 +7,6 @@ import os
 import shutil
 from fnmatch import fnmatchcase
 from pathlib import Path
-from typing import List
 
 from .._common.limits import SELFTEST_FOLDER_BYTES_MAX, SELFTEST_FOLDER_FILES_MAX
 from ..errors import RaftgridError
@@ -24,7 +23,7 @@ class Folder:
 
     def __init__(self, root: Path) -> None:
         self._root = root
-        self._paths: List[Path] = []
+        self._paths: list[Path] = []
         ignore = root / _IGNORE_FILE
         lines = ignore.read_text(errors="replace").splitlines() if ignore.is_file() else []
         self._patterns = [*_GENERATED, *(line.strip() for line in lines)]

@@ -7,8 +7,8 @@ import os
 import shutil
 import signal
 import time
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Callable, Dict, Iterable, Sequence
 
 from .._generated import exit_code
 from .._trainer import job_folder
@@ -16,7 +16,7 @@ from .._trainer.backend import JobInfo
 from .._trainer.job_folder import JobFolder
 from ..errors import RaftgridError
 
-Launch = Callable[[Path, Dict[str, str]], int]
+Launch = Callable[[Path, dict[str, str]], int]
 """Makes a folder, and starts the script there with more variables, in a process group of its own.
 Returns the id of the child."""
 AFTER_END = -1
@@ -33,13 +33,13 @@ class FolderJob:
         self.ledger.put(
             JobInfo("local", "", 1, shards, 0, 0, outputs=tuple(outputs)), job_folder.SETTINGS
         )
-        self.folders: Dict[int, Path] = {}
+        self.folders: dict[int, Path] = {}
         """Of the last process of each shard."""
         self.kills = 0
         self._root = root
         self._launch = launch
         self._shards = shards
-        self._running: Dict[int, int] = {}
+        self._running: dict[int, int] = {}
         """The shard of each process id."""
         self._planned_kills = 0
 

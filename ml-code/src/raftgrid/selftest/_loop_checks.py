@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import List, NamedTuple, Set
+from typing import NamedTuple
 
 from .._trainer import job_folder
 from ..errors import RaftgridError
@@ -18,7 +18,7 @@ _FILES_SHOWN = 5
 
 class Verdict(NamedTuple):
     is_equal: bool
-    lines: List[str]
+    lines: list[str]
 
 
 def compare_with_kills(root: Path, launch: Launch, shards: int) -> Verdict:
@@ -68,19 +68,19 @@ def compare_with_original(root: Path, launch: Launch, launch_original: Launch) -
     return _verdict("one shard and the original script", original, port.folders[0], [], hint)
 
 
-def _kinds(job: FolderJob) -> List[Kind]:
+def _kinds(job: FolderJob) -> list[Kind]:
     """Returns why the main shard has ended each round."""
-    kinds: List[Kind] = []
+    kinds: list[Kind] = []
     while contributions := job.ledger.contributions(len(kinds)):
         kinds.append(Message.decode(contributions[0].info.sync_message).kind)
     return kinds
 
 
-def _first_digests(job: FolderJob) -> List[bytes]:
+def _first_digests(job: FolderJob) -> list[bytes]:
     return [each.digest for each in job.ledger.contributions(0)]
 
 
-def _hard_rounds(kinds: List[Kind]) -> Set[int]:
+def _hard_rounds(kinds: list[Kind]) -> set[int]:
     """An evaluation follows a round. After a kill in the next one, a new process repeats the
     evaluation. After a kill in the one after that, it begins behind the evaluation."""
     evaluations = [round for round, kind in enumerate(kinds) if kind is not Kind.STEPS]
@@ -88,7 +88,7 @@ def _hard_rounds(kinds: List[Kind]) -> Set[int]:
     return {2, *after_first, AFTER_END}
 
 
-def _verdict(title: str, one: Path, other: Path, findings: List[str], hint: str) -> Verdict:
+def _verdict(title: str, one: Path, other: Path, findings: list[str], hint: str) -> Verdict:
     first = _outputs.read(one)
     second = _outputs.read(other)
     if names := _outputs.differences(first.tensors, second.tensors):

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Dict, Iterator, List, NamedTuple
+from typing import Any, NamedTuple
 
 import safetensors.torch
 import torch
@@ -15,9 +16,9 @@ _TORCH_SUFFIXES = (".pt", ".pth", ".ckpt", ".bin", ".tar")
 class Outputs(NamedTuple):
     """The digests of files, by their paths."""
 
-    tensors: Dict[str, bytes]
+    tensors: dict[str, bytes]
     """Of the tensors alone, because a checkpoint also has paths and times."""
-    others: Dict[str, bytes]
+    others: dict[str, bytes]
 
 
 def read(folder: Path) -> Outputs:
@@ -34,7 +35,7 @@ def read(folder: Path) -> Outputs:
     return outputs
 
 
-def differences(one: Dict[str, bytes], other: Dict[str, bytes]) -> List[str]:
+def differences(one: dict[str, bytes], other: dict[str, bytes]) -> list[str]:
     """Returns the files that differ, or that only one run has."""
     return sorted({name for name, _ in one.items() ^ other.items()})
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import hashlib
 import math
 import sys
-from typing import Collection, Dict, Iterable, NamedTuple
+from collections.abc import Collection, Iterable
+from typing import NamedTuple
 
 import numpy as np
 
@@ -62,14 +63,14 @@ def summarize(array: np.ndarray) -> TensorSummary:
 class Record(NamedTuple):
     """The tensors of a run at one place."""
 
-    tensors: Dict[str, TensorSummary]
+    tensors: dict[str, TensorSummary]
     metadata: object = None
     """Other values that must be equal in both runs, such as the weight of a gradient."""
 
     def equals(self, other: Record) -> bool:
         return self.metadata == other.metadata and not self.distances(other)
 
-    def distances(self, other: Record) -> Dict[str, float]:
+    def distances(self, other: Record) -> dict[str, float]:
         """Returns the relative L2 distance of each tensor that differs."""
         return {
             name: _relative_distance([pair])
@@ -93,7 +94,7 @@ class _Pair(NamedTuple):
             return float(np.linalg.norm(self.first.sketch - self.second.sketch))
 
 
-def _pair_by_name(first: Record, second: Record) -> Dict[str, _Pair]:
+def _pair_by_name(first: Record, second: Record) -> dict[str, _Pair]:
     return {
         name: _Pair(first.tensors.get(name, _MISSING), second.tensors.get(name, _MISSING))
         for name in first.tensors | second.tensors

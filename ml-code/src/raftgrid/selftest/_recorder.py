@@ -10,7 +10,7 @@ import sys
 import time
 from functools import partial
 from pathlib import Path
-from typing import Any, Dict, NamedTuple, NoReturn, Optional
+from typing import Any, NamedTuple, NoReturn
 
 from .._aggregation.round_rule import RoundRule
 from .._common.limits import SELFTEST_RECORDS_BYTES_MAX
@@ -28,14 +28,14 @@ class Plan(NamedTuple):
 
     last: Place
     """Its `shard` counts the steps of the round, in the order of this run."""
-    budget_s: Optional[float] = None
+    budget_s: float | None = None
     """Time from the first model on. None: the run must reach `last`."""
     reversed_rounds: int = 0
     """So many rounds begin with their last shard."""
 
 
 class Recording(NamedTuple):
-    records: Dict[Place, Record]
+    records: dict[Place, Record]
     fingerprint: str
     has_pinned_shards: bool
     """The script uses `Run` or a callback, and needs the other self-test."""
@@ -45,7 +45,7 @@ class _Recorder:
     def __init__(self, plan: Plan, result: Path) -> None:
         self.plan = plan
         self._result = result
-        self._records: Dict[Place, Record] = {}
+        self._records: dict[Place, Record] = {}
         self._size_bytes = 0
         self._started_s = 0.0
 
@@ -119,7 +119,7 @@ class _Backend(LocalBackend):
             self._recorder.add(Place(step.round, step.shard, PUSH), position, arrays, metadata)
         return result
 
-    def record_update(self, names: Dict[int, str], optimizer: Any) -> None:
+    def record_update(self, names: dict[int, str], optimizer: Any) -> None:
         """Records the gradients, because a small rate would hide their differences in the
         weights."""
         own = (

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import math
-from typing import Dict, List, Optional
 
 from ._record import FIRST_MODEL, PUSH, Place, Record
 
-Records = Dict[Place, Record]
+Records = dict[Place, Record]
 _TENSORS_SHOWN = 5
 _ROUNDING_MAX = 0.01
 """A larger distance isn't from the order of a sum, even in bfloat16."""
@@ -16,14 +15,14 @@ _TOLERANCE_MAX = 0.1
 _SEEDS = "seed each generator from step.seed, and keep nothing of one shard for the next"
 
 
-def first_difference(first: Records, second: Records) -> Optional[Place]:
+def first_difference(first: Records, second: Records) -> Place | None:
     for place in sorted({*first, *second}):
         if place not in first or place not in second or not first[place].equals(second[place]):
             return place
     return None
 
 
-def describe_equal(records: Records, reversed_rounds: int) -> List[str]:
+def describe_equal(records: Records, reversed_rounds: int) -> list[str]:
     steps = sum(place.update == PUSH for place in records)
     counts = (
         "the first model, "
@@ -42,7 +41,7 @@ def describe_equal(records: Records, reversed_rounds: int) -> List[str]:
     return [f"equal bits: {counts}, up to {max(records)}", order]
 
 
-def describe_difference(first: Records, second: Records, place: Place) -> List[str]:
+def describe_difference(first: Records, second: Records, place: Place) -> list[str]:
     head = f"different bits: the first difference is in {place}"
     if place not in first or place not in second:
         which = "first" if place in first else "second"

@@ -1,8 +1,9 @@
 """Measures the syncs of `raftgrid.Run`, and then the copies that a sync contains."""
 
 import time
+from collections.abc import Callable
 from functools import partial
-from typing import Any, Callable
+from typing import Any
 
 import torch
 
