@@ -12,6 +12,7 @@ import pytest
 from fake_artifacts import Store
 from fake_keys import Replica, Table
 from fake_workerd import TOKEN, FakeWorkerd, fail
+from sealed import memfd_create
 
 import raftgrid
 from raftgrid import Outcome
@@ -432,6 +433,7 @@ def test_a_gradient_is_streamed_if_workerd_cannot_open_its_file(workerd):
 
 @pytest.mark.parametrize("has_memfd", [True, False])
 def test_all_gradients_are_copied_into_one_buffer(workerd, monkeypatch, has_memfd):
+    monkeypatch.setattr(os, "memfd_create", memfd_create, raising=False)
     if not has_memfd:
         monkeypatch.delattr(os, "memfd_create")
     outcomes, _ = train(raftgrid.init(), params())
