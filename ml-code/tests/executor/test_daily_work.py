@@ -174,7 +174,7 @@ def test_an_executor_is_one_row_with_its_calls(small):
         assert (job["type"], job["calls"]["waiting"]) == ("executor", 1)
         never.cancel()
     [row] = gridctl("job", "ls").splitlines()[1:]
-    assert "0 waiting, 0 running, 6 finished, 4 failed (ZeroDivisionError: integer" in row
+    assert "0 waiting, 0 running, 6 finished, 4 failed (ZeroDivisionError: " in row
     assert "by zero (4 in all)" in gridctl("job", "describe", row.split()[0])
 
 

@@ -103,6 +103,10 @@ def _debug_next_line(code: Path) -> None:
         def is_skipped_module(self, module_name: str) -> bool:
             return not self.has_stopped and not _has_the_loop(module_name, code)
 
+        def user_opcode(self, frame: object) -> None:
+            # Since Python 3.13, `set_trace` stops at once, which would be in this module.
+            self.set_step()
+
         def preloop(self) -> None:
             self.has_stopped = True
             super().preloop()
