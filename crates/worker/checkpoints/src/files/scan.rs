@@ -30,7 +30,7 @@ pub fn scan(root: &Path) -> io::Result<BTreeMap<String, Entry>> {
     }
     let mut entries = BTreeMap::new();
     for found in WalkDir::new(root).follow_root_links(false) {
-        match found.map_err(io::Error::from).and_then(|found| describe(root, found.path())) {
+        match found.map_err(with_cause).and_then(|found| describe(root, found.path())) {
             Ok(described) => entries.extend(described),
             // The program deletes files at the same time.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -41,6 +41,16 @@ pub fn scan(root: &Path) -> io::Result<BTreeMap<String, Entry>> {
         }
     }
     Ok(entries)
+}
+
+/// walkdir's own message has the path, but not the cause.
+fn with_cause(error: walkdir::Error) -> io::Error {
+    match (error.path(), error.io_error()) {
+        (Some(path), Some(cause)) => {
+            io::Error::new(cause.kind(), format!("{}: {cause}", path.display()))
+        }
+        _ => error.into(),
+    }
 }
 
 /// Returns `None` for sockets, pipes and devices, which have no content.
