@@ -70,6 +70,7 @@ pub struct Coordinator {
     /// Since when a complete checkpoint has waited for a best model.
     held_since_ms: Option<u64>,
     watchdog: Watchdog,
+    /// Whether there has never been a save or a file. A folder that is cleared isn't missing.
     is_folder_missing: bool,
     refusal: Option<String>,
 }
@@ -94,7 +95,7 @@ impl Coordinator {
             paused_until_ms: 0,
             held_since_ms: None,
             watchdog: Watchdog::default(),
-            is_folder_missing: false,
+            is_folder_missing: true,
             refusal: None,
         }
     }
@@ -216,7 +217,8 @@ impl Coordinator {
         let is_missing =
             self.stored.newest.is_none() && listings.values().all(|it| it.written.is_empty());
         // A warning of the missing folder must not hide a later one of the first save.
-        if std::mem::replace(&mut self.is_folder_missing, is_missing) != is_missing {
+        if self.is_folder_missing && !is_missing {
+            self.is_folder_missing = false;
             self.watchdog = Watchdog::default();
         }
         let has_variants =
@@ -292,7 +294,7 @@ impl Coordinator {
             }
             Some(why) => why.to_string(),
             None => {
-                self.watchdog.note_idle();
+                self.watchdog.note_idle(now_ms, &self.rules);
                 return Vec::new();
             }
         };

@@ -13,6 +13,8 @@ use crate::limits::{EVIDENCE_MS, MIXED_SAVES_MAX, QUIET_TIMES_OF_PATIENCE};
 pub(super) struct Watchdog {
     /// Since when a save has been waiting.
     waiting_since_ms: Option<u64>,
+    /// Since when no save has been waiting.
+    idle_since_ms: Option<u64>,
     has_warned: bool,
     /// The current evidence of a mixed save, and since when it holds.
     evidence: Option<(Incomplete, u64)>,
@@ -22,12 +24,17 @@ pub(super) struct Watchdog {
 }
 
 impl Watchdog {
-    pub(super) fn note_waiting(&mut self, now_ms: u64) {
-        self.waiting_since_ms.get_or_insert(now_ms);
+    /// Returns how long saves have waited.
+    pub(super) fn note_waiting(&mut self, now_ms: u64) -> u64 {
+        self.idle_since_ms = None;
+        now_ms - *self.waiting_since_ms.get_or_insert(now_ms)
     }
 
-    pub(super) fn note_idle(&mut self) {
-        self.waiting_since_ms = None;
+    /// A short break doesn't end the wait: a folder is empty for a moment when it is cleared.
+    pub(super) fn note_idle(&mut self, now_ms: u64, rules: &Rules) {
+        if now_ms - *self.idle_since_ms.get_or_insert(now_ms) >= rules.quiet_ms {
+            self.waiting_since_ms = None;
+        }
     }
 
     pub(super) fn note_complete_save(&mut self) {
@@ -36,7 +43,7 @@ impl Watchdog {
 
     /// Returns a warning, once, if saves have waited for too long.
     pub(super) fn warn_if_late(&mut self, now_ms: u64, rules: &Rules, why: &str) -> Option<String> {
-        let waited_ms = now_ms - *self.waiting_since_ms.get_or_insert(now_ms);
+        let waited_ms = self.note_waiting(now_ms);
         let is_late = waited_ms > rules.quiet_ms.saturating_mul(QUIET_TIMES_OF_PATIENCE);
         (is_late && !std::mem::replace(&mut self.has_warned, true))
             .then(|| format!("saves aren't being stored: {why}"))
