@@ -396,7 +396,10 @@ impl Coordinator {
         };
         let Some(manifest) = manifest.filter(is_change) else {
             self.abandon_order();
-            self.paused_until_ms = now_ms + if has_new_checkpoint { 0 } else { RETRY_PAUSE_MS };
+            if has_new_checkpoint {
+                return self.warn_if_late(now_ms, OVERWRITTEN);
+            }
+            self.paused_until_ms = now_ms + RETRY_PAUSE_MS;
             return Vec::new();
         };
         let is_final = *is_final && draft.hazards.refusal.is_none();

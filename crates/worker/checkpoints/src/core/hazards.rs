@@ -21,7 +21,10 @@ pub(super) struct Hazards {
 }
 
 pub(super) fn find(judgement: &Judgement<'_>, listings: &Listings, is_final: bool) -> Hazards {
-    let newest = Judgement::newest(judgement.checkpoints());
+    // An earlier attempt may have left a later step. It must not hide the saves of this one.
+    let is_current = |it: &&Judged<'_>| is_final || it.is_new() || !it.is_unstored();
+    let newest = Judgement::newest(judgement.checkpoints().filter(is_current))
+        .or_else(|| Judgement::newest(judgement.checkpoints()));
     let is_byproduct = |it: &&Judged<'_>| {
         !judgement.is_checkpoint(it) && it.class().is_some_and(|class| class.is_byproduct())
     };
