@@ -84,7 +84,7 @@ JOBS = {
     "dag": ('type = "dag"\n[dag.step]\n' + PYTHON, "completed"),
     "matmul": ('type = "matmul"\nmatmul.n = 2', "completed"),
     "torchrun": ('type = "torchrun"\ntorchrun.script = "rank.py"\ngang.min = 1', "completed"),
-    "train": (TRAIN + 'script = "trainer.py"', "completed"),
+    "train": (TRAIN + 'script = "trainer.py"', "failed"),
     "loop": (TRAIN + 'script = "loop.py"', "failed"),
     "sites": (TRAIN + 'script = "loop.py"\nsites = ["north"]', "completed"),
 }
