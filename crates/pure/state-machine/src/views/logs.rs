@@ -1,6 +1,6 @@
 //! The pieces of an attempt's log.
 
-use raftgrid_proto::v1::{LogPieceRow, TaskRow};
+use raftgrid_proto::v1::{ArtifactState, LogPieceRow, TaskRow};
 
 use crate::rows::{Rows, RowsError, Table};
 use crate::text_limits::parse_number;
@@ -41,7 +41,7 @@ pub fn log_piece_before(
     }
 }
 
-/// Before cluster version 4, a log is one artifact, which the attempt's report names.
+/// Before cluster version 4, a log is one artifact, which the attempt's report names. It expires.
 fn reported_log(
     rows: &dyn Rows,
     task: &TaskRow,
@@ -51,7 +51,8 @@ fn reported_log(
     let Some(artifact_id) = record.and_then(|record| parse_number(&record.log_artifact)) else {
         return Ok(None);
     };
-    let artifact = read::artifact(rows, artifact_id)?.filter(|row| row.total_bytes > 0);
+    let artifact = read::artifact(rows, artifact_id)?
+        .filter(|row| row.total_bytes > 0 && row.state == ArtifactState::ARTIFACT_COMMITTED);
     Ok(artifact.map(|row| LogPieceRow {
         bytes: row.total_bytes,
         artifact_id,
