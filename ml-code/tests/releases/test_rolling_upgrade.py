@@ -65,7 +65,7 @@ def test_replicas_of_both_releases_work_together_and_a_job_goes_on(lab):
         versions = {it["cluster_version"] for it in others[1].json("cluster", "status")}
         assert machine is others[1] or versions == {1}
 
-    wait_until(lambda: {it["cluster_version"] for it in first.json("cluster", "status")} == {3})
+    wait_until(lambda: {it["cluster_version"] for it in first.json("cluster", "status")} == {4})
     (steps / "end").touch()
     first.run("job", "wait", "saver")
     first.run("artifact", "get", "saver/checkpoints", "saved")
