@@ -278,11 +278,11 @@ def test_a_run_goes_on_without_sites_that_are_away(marks, cluster, worker):
     ]
     grid.run("flower", "run", make_app(marks, "without_a_site"), *flags)
     until((marks / "asked").exists)
+    assert list((marks / "site").glob("*.log")), "the sites follow XDG_STATE_HOME of their workers"
     add_site(worker, grid, "south")
     grid.run("job", "wait", "a")
     away = ErrorCode.NODE_UNAVAILABLE
     assert json.loads((marks / "seen").read_text()) == [{"count": 1}, away, away, {"count": 1}]
-    assert list((marks / "site").glob("*.log")), "the sites follow XDG_STATE_HOME of their workers"
 
 
 @pytest.mark.campaign
