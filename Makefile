@@ -30,7 +30,7 @@ together = @$(MAKE) --no-print-directory --jobs $(1)
 say = @printf '\n== %s\n' '$(1)'
 
 .PHONY: help demo build release quick test ci campaigns lint fmt proto doc site deny
-.PHONY: bench bench-clients package package-test clean
+.PHONY: bench bench-bytes bench-clients package package-test clean
 .PHONY: toolchain compile-programs compile-tests test-tools
 
 help: ## Show this list
@@ -117,6 +117,10 @@ bench-openraft: toolchain ## Compare an embedded service with one on openraft
 
 bench-spot: toolchain ## Simulate the goodput on a trace of spot machines
 	cargo run $(LOCKED) --release -p raftgrid-simulator --example spot -- $(BENCH_FLAGS)
+
+bench-bytes: SYSTEM_DEPS := --bench-bytes
+bench-bytes: release .venv/.made ## Measure how checkpoints, data sets and logs move; needs root
+	'$(PYTHON)' benches/python/bytes.py --bin '$(TARGET)/release' $(BENCH_FLAGS)
 
 bench-%: release .venv-integrations/.made ## Run benches/python/NAME.py with BENCH_FLAGS
 	OMP_NUM_THREADS=1 '$(FRAMEWORKS_PYTHON)' 'benches/python/$*.py' \

@@ -130,6 +130,13 @@ class Network:
         with _inside(machine):
             Path(f"/proc/sys/net/ipv4/tcp_{name}").write_text(value, encoding="ascii")
 
+    def command(self, machine, command):
+        """Returns the words that run a command on a machine."""
+        return _on(machine, command)
+
+    def pids(self, machine):
+        return _pids(machine)
+
     def output(self, machine, command):
         """Runs a command to its end, and returns its standard output."""
         return subprocess.run(_on(machine, command), check=True, stdout=subprocess.PIPE).stdout
@@ -242,9 +249,13 @@ def _remove_namespace(machine):
     _run(f"ip netns delete {_namespace(machine)}")
 
 
+def _pids(machine):
+    return set(map(int, _run(f"ip netns pids {_namespace(machine)}").split())) - {os.getpid()}
+
+
 def _kill_processes(machine):
     """Returns their ids."""
-    pids = set(map(int, _run(f"ip netns pids {_namespace(machine)}").split())) - {os.getpid()}
+    pids = _pids(machine)
     for pid in pids:
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
