@@ -3,9 +3,10 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use raftgrid_checkpoints::core::coordinator::{Action, Coordinator};
-use raftgrid_checkpoints::core::manifest::Manifest;
 use raftgrid_checkpoints::core::member::{Duty, Member, Moment};
 use raftgrid_checkpoints::core::messages::{End, Plan, Program, Report, Start};
+use raftgrid_checkpoints::core::share::Share;
+use raftgrid_trees::Tree;
 
 use crate::model::{Checked, Violation};
 use crate::programs::{Rank, Scene};
@@ -22,10 +23,12 @@ const LEASE_MS: u64 = 3_000;
 struct Worker {
     member: Member,
     upload: Option<Uploader>,
+    must_copy: bool,
     /// The open files, between the two halves of a look.
     open: Option<BTreeSet<String>>,
     next_ms: u64,
-    sent: Option<Report>,
+    /// The revision of its last report.
+    sent: u64,
     /// With the times of their arrival.
     reports: VecDeque<(u64, Report)>,
     plans: VecDeque<(u64, Plan)>,
@@ -63,7 +66,8 @@ impl Attempt {
     /// The folders are restored, and the ranks have found `step` in the checkpoint `newest`.
     pub(crate) fn new(
         world: &mut World<'_>,
-        given: &Manifest,
+        given: &Tree,
+        shares: &[Share],
         newest: Option<String>,
         step: u64,
     ) -> Self {
@@ -72,13 +76,14 @@ impl Attempt {
             let start =
                 Start { root: String::new(), storage: world.storage(rank), newest: newest.clone() };
             let member =
-                Member::start(&mut world.view(rank), rank, &given.of_member(rank), start, &rules);
+                Member::start(&mut world.view(rank), rank, &shares[rank as usize], start, &rules);
             Worker {
                 member: member.expect("a disk in memory can be read"),
                 upload: None,
+                must_copy: false,
                 open: None,
                 next_ms: world.now_ms + world.random.below(POLL_MS),
-                sent: None,
+                sent: 0,
                 reports: VecDeque::new(),
                 plans: VecDeque::new(),
                 lost_at_ms: None,
@@ -108,6 +113,7 @@ impl Attempt {
                     let disk = &world.disks[world.disk_index(index as u32)];
                     let upload = self.workers[index].upload.as_mut().expect("it is due");
                     upload.step(disk, &mut world.store, &world.setting);
+                    self.workers[index].must_copy = upload.must_copy;
                 }
                 Actor::Worker(index) => self.run_worker(world, index)?,
                 Actor::Fault => self.inject(world),
@@ -215,8 +221,8 @@ impl Attempt {
         world.note_look(index as u32, worker.member.present(), program != Program::Running);
         if index == 0 {
             self.coordinate(world)?;
-        } else if worker.sent.as_ref() != Some(worker.member.report()) {
-            worker.sent = Some(worker.member.report().clone());
+        } else if worker.sent != worker.member.revision() {
+            worker.sent = worker.member.revision();
             let arrival_ms = now_ms + world.random.below(world.setting.delay_ms);
             worker.reports.push_back((arrival_ms, worker.member.report().clone()));
         }
@@ -233,7 +239,7 @@ impl Attempt {
                 Duty::Start(wanted) => {
                     world.trace(|| format!("member {index} uploads {wanted:?}"));
                     worker.next_ms = now_ms + 6 * wanted.len() as u64 + 1;
-                    worker.upload = Some(Uploader::start(wanted, now_ms));
+                    worker.upload = Some(Uploader::start(wanted, now_ms, worker.must_copy));
                 }
             }
             // It obeys the newest plan again after each look.
@@ -281,10 +287,8 @@ impl Attempt {
     fn act(&mut self, world: &mut World<'_>, action: Action) -> Checked {
         match action {
             Action::Commit(commit) => {
-                let manifest = &commit.manifest;
-                world.trace(|| {
-                    format!("commit {:?}: {:?}", manifest.newest, manifest.entries.keys())
-                });
+                let tree = &commit.tree;
+                world.trace(|| format!("commit {:?}: {:?}", tree.newest, tree.entries.keys()));
                 if world.commit(&commit)? {
                     self.coordinator.committed(commit);
                 } else {

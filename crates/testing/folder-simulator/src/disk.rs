@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use raftgrid_checkpoints::core::disk::{Disk, Event};
-use raftgrid_checkpoints::core::listing::{Content, Entries, Entry, Kind, Signs};
-use raftgrid_checkpoints::core::paths;
+use raftgrid_checkpoints::core::listing::{Content, Entries, Signs};
+use raftgrid_trees::{Entry, Kind, paths};
 
 const NS_PER_MS: i64 = 1_000_000;
 
@@ -29,12 +29,18 @@ pub(crate) struct Node {
 pub(crate) struct SimDisk {
     pub(crate) nodes: BTreeMap<String, Node>,
     pub(crate) open: BTreeSet<String>,
+    /// The ctimes of the files that were written again in their places.
+    pub(crate) overwritten: BTreeSet<i64>,
     /// How far its clock is ahead.
     pub(crate) skew_ms: i64,
     now_ns: i64,
     events: Vec<Event>,
     /// How many of the events each member has got.
     cursors: BTreeMap<u32, usize>,
+    /// Counts the changes of its content.
+    changes: u64,
+    /// That count when each member last asked.
+    known_changes: BTreeMap<u32, u64>,
     /// The files that workers have deleted since the model has looked.
     pub(crate) deleted: Vec<(String, Tag)>,
 }
@@ -51,6 +57,7 @@ impl SimDisk {
 
     fn new_entry(&mut self, kind: Kind) -> Entry {
         self.now_ns += 1;
+        self.changes += 1;
         Entry { kind, mode: 0o644, modified_ns: self.now_ns, changed_ns: self.now_ns }
     }
 
@@ -65,7 +72,8 @@ impl SimDisk {
     pub(crate) fn begin(&mut self, path: &str, bytes: u64, tag: Tag) {
         self.make_folder(paths::parent(path).unwrap_or_default());
         let node = Node { entry: self.new_entry(Kind::File { bytes }), tag };
-        self.nodes.insert(path.to_owned(), node);
+        let old = self.nodes.insert(path.to_owned(), node);
+        self.overwritten.extend(old.map(|old| old.entry.changed_ns));
         self.open.insert(path.to_owned());
         self.events.push(Event::Written(path.to_owned()));
     }
@@ -89,12 +97,14 @@ impl SimDisk {
     }
 
     pub(crate) fn remove_tree(&mut self, top: &str) {
+        self.changes += 1;
         for (path, node) in paths::take_tree(&mut self.nodes, top).into_iter().rev() {
             self.events.push(Event::Removed { path, is_folder: node.entry.kind == Kind::Folder });
         }
     }
 
     pub(crate) fn rename_folder(&mut self, from: &str, to: &str) {
+        self.changes += 1;
         for (path, node) in paths::take_tree(&mut self.nodes, from) {
             let rest = paths::inside(&path, from);
             self.nodes.insert(rest.map_or_else(|| to.to_owned(), |it| paths::join(to, it)), node);
@@ -123,6 +133,7 @@ impl SimDisk {
         self.open.clear();
         self.events.clear();
         self.cursors.clear();
+        self.known_changes.clear();
     }
 }
 
@@ -159,6 +170,10 @@ impl Disk for View<'_> {
             true => vec![Event::Gap],
             false => self.disk.events[done.unwrap_or_default()..].to_vec(),
         }
+    }
+
+    fn may_have_changed(&mut self) -> bool {
+        self.disk.known_changes.insert(self.member, self.disk.changes) != Some(self.disk.changes)
     }
 
     fn remove(&mut self, path: &str, entry: &Entry) -> bool {

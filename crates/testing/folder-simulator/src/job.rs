@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use raftgrid_checkpoints::core::manifest::Manifest;
+use raftgrid_checkpoints::core::share::Shares;
+use raftgrid_trees::Tree;
 
 use crate::attempt::{Attempt, Ending};
 use crate::model::{Checked, Violation, top_of};
@@ -24,16 +25,23 @@ pub fn run(seed: u64, sink: Option<&dyn Fn(&str)>) -> Outcome {
 }
 
 fn run_attempts(world: &mut World<'_>) -> Checked {
+    let mut before = None;
     loop {
         world.attempt += 1;
         world.count("attempts");
         let given = world.store.newest().cloned().unwrap_or_default();
-        let newest = world.restore_all(&given)?;
+        let has_failed = before.replace(given.newest.clone()).as_ref() == Some(&given.newest);
+        let shares = Shares::new(&given, &world.rules, has_failed);
+        let shares = Vec::from_iter((0..world.script.members).map(|it| shares.of_member(it)));
+        if shares.iter().any(|share| share.tree.entries.len() < given.entries.len()) {
+            world.count("partial restores");
+        }
+        let newest = world.restore_all(&shares)?;
         let top = newest.as_deref().map_or("none", top_of);
         let step = world.model.check_resume(top, &world.found_by_ranks(top))?;
         world.trace(|| format!("attempt {} resumes from {top}", world.attempt));
-        let given = Manifest { storage: world.storage(0), ..given };
-        match Attempt::new(world, &given, newest, step).run(world)? {
+        let given = Tree { storage: world.storage(0), ..given };
+        match Attempt::new(world, &given, &shares, newest, step).run(world)? {
             Ending::Interrupted => {}
             Ending::Complete => return world.check_result(),
             Ending::Refused(reason) => return world.check_refusal(&reason),

@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftgrid_checkpoints::core::manifest::Manifest;
-use raftgrid_checkpoints::core::paths;
+use raftgrid_trees::{Tree, paths};
 
 use crate::disk::{SimDisk, Tag};
 use crate::script::{BEST, LOG, Script, Shards};
@@ -73,8 +72,8 @@ pub(crate) fn saves_on(disk: &SimDisk, top: &str) -> BTreeMap<String, Save> {
     saves(disk.files(top).map(|(path, node)| (path.as_str(), node.tag)))
 }
 
-fn saves_in(manifest: &Manifest, store: &Store) -> BTreeMap<String, Save> {
-    let all = manifest.entries.iter().flat_map(|(path, it)| it.all().map(move |it| (path, it)));
+fn saves_in(tree: &Tree, store: &Store) -> BTreeMap<String, Save> {
+    let all = tree.entries.iter().flat_map(|(path, it)| it.all().map(move |it| (path, it)));
     let files = all.filter(|(_, stored)| stored.entry.file_bytes().is_some());
     saves(files.map(|(path, stored)| (path.as_str(), store.tag(stored).unwrap_or_default())))
 }
@@ -121,11 +120,11 @@ impl Model {
         }
     }
 
-    pub(crate) fn check_snapshot(&mut self, manifest: &Manifest, store: &Store) -> Checked {
-        let saves = saves_in(manifest, store);
+    pub(crate) fn check_snapshot(&mut self, tree: &Tree, store: &Store) -> Checked {
+        let saves = saves_in(tree, store);
         saves.iter().try_for_each(|(top, save)| self.check_completed(top, save))?;
         let order = |save: &Save| save.first().map(|(_, tag)| (tag.attempt, tag.step));
-        let named = manifest.newest.as_ref().and_then(|newest| saves.get(top_of(newest)));
+        let named = tree.newest.as_ref().and_then(|newest| saves.get(top_of(newest)));
         let (attempt, named) = named.and_then(order).unwrap_or_default();
         let states = saves.iter().filter(|(top, _)| *top != BEST);
         let newest = states.filter_map(|(_, save)| order(save)).max().unwrap_or_default().1;
@@ -134,7 +133,7 @@ impl Model {
         if named < newest || goes_back {
             let why = format!(
                 "{:?} has step {named}, after {newest} and {}",
-                manifest.newest, self.stored_step
+                tree.newest, self.stored_step
             );
             return Err(Violation::NotNewest(why));
         }
@@ -145,22 +144,17 @@ impl Model {
 
     /// The last snapshot has all checkpoints of the shared disk, and no others.
     /// With `may_lack_older`, it needs only the newest one.
-    pub(crate) fn check_result(
-        &self,
-        manifest: &Manifest,
-        store: &Store,
-        may_lack_older: bool,
-    ) -> Checked {
-        let stored = saves_in(manifest, store);
+    pub(crate) fn check_result(&self, tree: &Tree, store: &Store, may_lack_older: bool) -> Checked {
+        let stored = saves_in(tree, store);
         let mut shared = saves_on(&self.disk, "");
         let last = shared.values().map(step_of).max();
         let is_needed = |top: &str, save: &Save| top == BEST || Some(step_of(save)) == last;
         shared.retain(|top, save| {
             !may_lack_older || stored.contains_key(top) || is_needed(top, save)
         });
-        let named = manifest.newest.as_ref().and_then(|newest| stored.get(top_of(newest)));
+        let named = tree.newest.as_ref().and_then(|newest| stored.get(top_of(newest)));
         if named.map(step_of) != last {
-            return Err(Violation::NotNewest(format!("the result names {:?}", manifest.newest)));
+            return Err(Violation::NotNewest(format!("the result names {:?}", tree.newest)));
         }
         match stored == shared {
             true => Ok(()),

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use raftgrid_base::SplitMix64;
 use raftgrid_checkpoints::core::messages::Program;
-use raftgrid_checkpoints::core::paths;
+use raftgrid_trees::paths;
 
 use crate::disk::{Node, SimDisk, Tag};
 use crate::model::{Model, path_in_model, top_of};

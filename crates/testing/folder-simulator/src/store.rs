@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use raftgrid_checkpoints::core::manifest::{Chunk, Manifest, Stored};
+use raftgrid_trees::limits::CHUNK_BYTES;
+use raftgrid_trees::{Digest, Piece, Stored, Tree};
 
 use crate::disk::Tag;
 
@@ -14,7 +15,7 @@ pub(crate) struct Store {
     contents: Vec<(Tag, u64)>,
     /// The ids of those that exist, by their names.
     chunks: BTreeMap<String, u64>,
-    snapshots: VecDeque<Manifest>,
+    snapshots: VecDeque<Tree>,
     pub(crate) full_until_ms: u64,
 }
 
@@ -23,35 +24,40 @@ impl Store {
         self.chunks.contains_key(name)
     }
 
-    pub(crate) fn put(&mut self, name: String, tag: Tag, bytes: u64) -> Chunk {
-        let artifact_id = *self.chunks.entry(name.clone()).or_insert_with(|| {
+    pub(crate) fn put(&mut self, name: String, tag: Tag, bytes: u64) -> Vec<Piece> {
+        let digest = Digest::of(name.as_bytes());
+        let chunk = *self.chunks.entry(name).or_insert_with(|| {
             self.contents.push((tag, bytes));
             self.contents.len() as u64 - 1
         });
-        Chunk { artifact_id, sha256: name }
+        let piece = |offset: u64| {
+            let bytes = (bytes - offset).min(CHUNK_BYTES as u64) as u32;
+            Piece { chunk, offset, bytes, digest }
+        };
+        (0..bytes).step_by(CHUNK_BYTES).map(piece).collect()
     }
 
     pub(crate) fn tag(&self, stored: &Stored) -> Option<Tag> {
-        Some(self.contents[stored.chunks.first()?.artifact_id as usize].0)
+        Some(self.contents[stored.pieces.first()?.chunk as usize].0)
     }
 
-    pub(crate) fn newest(&self) -> Option<&Manifest> {
+    pub(crate) fn newest(&self) -> Option<&Tree> {
         self.snapshots.back()
     }
 
     /// Returns false if one of its chunks is missing.
-    pub(crate) fn commit(&mut self, manifest: &Manifest) -> bool {
-        if !manifest.chunk_ids().is_subset(&self.chunks.values().copied().collect()) {
+    pub(crate) fn commit(&mut self, tree: &Tree) -> bool {
+        if !tree.chunk_ids().is_subset(&self.chunks.values().copied().collect()) {
             return false;
         }
-        self.snapshots.push_back(manifest.clone());
+        self.snapshots.push_back(tree.clone());
         self.snapshots.drain(..self.snapshots.len().saturating_sub(SNAPSHOTS_KEPT));
         self.discard();
         true
     }
 
     pub(crate) fn discard(&mut self) {
-        let used = BTreeSet::from_iter(self.snapshots.iter().flat_map(Manifest::chunk_ids));
+        let used = BTreeSet::from_iter(self.snapshots.iter().flat_map(Tree::chunk_ids));
         self.chunks.retain(|_, id| used.contains(id));
     }
 

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_base::SplitMix64;
 use raftgrid_checkpoints::core::coordinator::Commit;
-use raftgrid_checkpoints::core::listing::{Entries, Kind};
-use raftgrid_checkpoints::core::manifest::{Manifest, Stored};
+use raftgrid_checkpoints::core::listing::Entries;
 use raftgrid_checkpoints::core::record::Record;
 use raftgrid_checkpoints::core::restore::{Storage, plan};
 use raftgrid_checkpoints::core::rules::Rules;
+use raftgrid_checkpoints::core::share::Share;
 use raftgrid_checkpoints::limits::{BACKLOG_BYTES, QUIET_TIMES_OF_PATIENCE};
 use raftgrid_proto::v1::CheckpointSpec;
+use raftgrid_trees::{Kind, Stored, Tree};
 
 use crate::disk::{SimDisk, Tag, View};
 use crate::model::{Checked, Model, OF_PEOPLE, Save, Violation, saves_on, top_of};
@@ -104,7 +105,7 @@ impl<'a> World<'a> {
     }
 
     /// Returns the checkpoint that the ranks get.
-    pub(crate) fn restore_all(&mut self, given: &Manifest) -> Result<Option<String>, Violation> {
+    pub(crate) fn restore_all(&mut self, shares: &[Share]) -> Result<Option<String>, Violation> {
         self.store.discard();
         self.has_warning = false;
         let is_shared = self.setting.place == Place::Shared;
@@ -113,21 +114,21 @@ impl<'a> World<'a> {
             self.records[member as usize] = Record::default();
         }
         let mut newest = None;
-        for index in 0..self.disks.len() {
+        for (index, share) in shares.iter().enumerate().take(self.disks.len()) {
             self.disks[index].set_time(self.now_ms);
             self.disks[index].forget_processes();
             if self.setting.place != Place::Private && self.attempt > 1 {
                 let path = format!("{OF_PEOPLE}/plot-{}.onnx", self.attempt);
                 self.disks[index].write(&path, 10, Tag::default(), None);
             }
-            newest = self.restore(index, &given.of_member(index as u32))?;
+            newest = self.restore(index, &share.tree)?;
             self.disks[index].forget_processes();
         }
         self.model.restart(&self.script, &self.disks);
         Ok(newest)
     }
 
-    fn restore(&mut self, index: usize, given: &Manifest) -> Result<Option<String>, Violation> {
+    fn restore(&mut self, index: usize, given: &Tree) -> Result<Option<String>, Violation> {
         let name = self.storage(index as u32);
         let record = self.records[index].opened(&self.disks[index].entries());
         let before = std::mem::replace(&mut self.records[index], record);
@@ -213,16 +214,16 @@ impl<'a> World<'a> {
 
     /// Returns false if the replicas refuse it.
     pub(crate) fn commit(&mut self, commit: &Commit) -> Result<bool, Violation> {
-        let manifest = Manifest::parse(&commit.manifest.to_bytes());
-        let manifest = manifest.map_err(|error| Violation::NoSave(error.to_string()))?;
-        if !self.store.commit(&manifest) {
+        let tree = &commit.tree;
+        tree.check().map_err(|error| Violation::NoSave(error.to_string()))?;
+        if !self.store.commit(tree) {
             return Ok(false);
         }
         self.count("snapshots");
         self.has_warning &= !commit.has_new_checkpoint;
         match commit.is_final {
             true => Ok(true),
-            false => self.model.check_snapshot(&manifest, &self.store).map(|()| true),
+            false => self.model.check_snapshot(tree, &self.store).map(|()| true),
         }
     }
 

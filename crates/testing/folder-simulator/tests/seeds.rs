@@ -5,13 +5,15 @@ use raftgrid_folder_simulator::run;
 #[cfg(not(feature = "mutants"))]
 #[test]
 fn no_program_breaks_an_invariant() {
-    let mut completed = 0;
+    let (mut completed, mut partial) = (0, 0);
     for seed in 1..=400 {
         let outcome = run(seed, None);
         assert_eq!(outcome.violation, None, "replay: raftgrid-folder-sim --seed {seed} --trace");
         completed += outcome.counts.get("completed").unwrap_or(&0);
+        partial += outcome.counts.get("partial restores").unwrap_or(&0);
     }
     assert!(completed > 380, "only {completed} jobs have completed");
+    assert!(partial > 0, "each member has always restored all files");
 }
 
 #[cfg(not(feature = "mutants"))]

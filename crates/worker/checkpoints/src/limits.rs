@@ -20,10 +20,14 @@ pub const BACKDATED_NS: i64 = 1_000_000_000;
 pub const POINTER_BYTES_MAX: u64 = 4 << 10;
 /// A new checkpoint's upload includes at most this many bytes each of logs and of older saves.
 pub const BACKLOG_BYTES: u64 = 4 << 20;
-/// Bytes of a chunk. A file is stored as chunks, and equal chunks are stored once.
-pub const CHUNK_BYTES: u64 = 64 << 20;
+/// A file below this size is copied for its upload, because that costs less than a descriptor.
+pub const COPIED_BYTES: u64 = 1 << 20;
+/// Files that an upload keeps open. It copies the others.
+pub const OPEN_FILES_MAX: usize = 256;
+/// A member sends no further report while the unacknowledged ones have more changed paths.
+pub const PATHS_IN_FLIGHT_MAX: usize = 128;
 /// Files, folders and links in a checkpoint folder.
-pub const ENTRIES_MAX: usize = 100_000;
+pub const ENTRIES_MAX: usize = 250_000;
 /// Paths for which a member counts the writes. Beyond them, it counts none.
 pub const COUNTED_PATHS_MAX: usize = 1_000_000;
 /// Events of a folder between two looks. Beyond them, a member counts no more writes.

@@ -7,15 +7,15 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_base::mutant;
+use raftgrid_trees::{Tree, paths};
 
 use super::format::Format;
 use super::listing::{Listings, Stamp};
-use super::manifest::Manifest;
 use super::merge::merge;
+use super::names;
 use super::partition::{File, Save, partition};
 use super::rules::Rules;
 use super::version::Version;
-use super::{names, paths};
 use crate::limits::POINTER_BYTES_MAX;
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -59,10 +59,12 @@ impl Candidate {
     pub(super) fn of_all(saves: &[Save<'_>], rules: &Rules) -> Vec<Option<Self>> {
         let mut all = Vec::from_iter(saves.iter().map(|save| Self::of(save, rules)));
         let highest = newest_of_each_series(all.iter().flatten());
+        let mut births = BTreeMap::<&str, Vec<Stamp>>::new();
+        all.iter().flatten().for_each(|it| births.entry(&it.series).or_default().push(it.born));
         // A second stage of a training may count its steps from zero again.
         let has_restarted = |highest: &&Self| {
-            let series = all.iter().flatten().filter(|it| it.series == highest.series);
-            highest.born > 0 && series.filter(|it| it.born > highest.born).count() > 1
+            let series = births[highest.series.as_str()].iter();
+            highest.born > 0 && series.filter(|born| **born > highest.born).count() > 1
         };
         let restarted = highest.into_iter().filter(has_restarted).map(|it| it.series.clone());
         let restarted = BTreeSet::from_iter(restarted);
@@ -162,15 +164,15 @@ pub(super) fn newest_of_each_series<'a>(
 }
 
 /// Chooses among the checkpoints of a snapshot.
-pub fn choose(manifest: &Manifest, rules: &Rules) -> Choice {
-    let merged = merge(manifest, manifest, &Listings::new());
+pub fn choose(tree: &Tree, rules: &Rules) -> Choice {
+    let merged = merge(tree, tree, &Listings::new());
     let saves = partition(&merged.versions, rules);
     let mut candidates = Vec::from_iter(Candidate::of_all(&saves, rules).into_iter().flatten());
     candidates.retain(|candidate| candidate.is_allowed(rules));
     let mut ranking = newest_of_each_series(&candidates);
     let Some(best) = ranking.pop() else { return Choice::default() };
-    // A manifest of format 2 has no stamps, but its writer has known the order.
-    let named = candidates.iter().find(|it| Some(&it.path) == manifest.newest.as_ref());
+    // A snapshot of format 2 has no stamps, but its writer has known the order.
+    let named = candidates.iter().find(|it| Some(&it.path) == tree.newest.as_ref());
     let best = named.filter(|it| best.born == 0 && it.class == best.class).unwrap_or(best);
     let is_unclear = best.class.has_weights && !best.class.has_state;
     let rival =

@@ -7,15 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_base::mutant;
+use raftgrid_trees::{Tree, paths};
 
 use super::draft::{Basis, Draft, Need};
 use super::gang::Gang;
+use super::hazards;
 use super::incomplete::Incomplete;
-use super::manifest::Manifest;
 use super::messages::{Answer, End, Order, Plan, Program, Report, Upload};
 use super::rules::Rules;
 use super::watchdog::Watchdog;
-use super::{hazards, paths};
 use crate::limits::{LAST_ORDERS_MAX, RETRY_PAUSE_MS};
 
 /// What the coordinator needs from the cluster.
@@ -35,7 +35,7 @@ pub enum Action {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Commit {
-    pub manifest: Manifest,
+    pub tree: Tree,
     pub has_new_checkpoint: bool,
     /// All programs have succeeded, and this is their result.
     pub is_final: bool,
@@ -51,8 +51,8 @@ struct Ordered {
 
 pub struct Coordinator {
     rules: Rules,
-    given: Manifest,
-    stored: Manifest,
+    given: Tree,
+    stored: Tree,
     /// The program must read a restored file before it saves.
     must_resume: bool,
     port: u16,
@@ -78,7 +78,7 @@ pub struct Coordinator {
 impl Coordinator {
     /// `given` is the restored snapshot, or an empty one with the folder's path. `port` goes into
     /// the plan.
-    pub fn new(rules: Rules, given: Manifest, must_resume: bool, port: u16) -> Self {
+    pub fn new(rules: Rules, given: Tree, must_resume: bool, port: u16) -> Self {
         Self {
             rules,
             stored: given.clone(),
@@ -136,7 +136,7 @@ impl Coordinator {
     pub fn committed(&mut self, commit: Commit) {
         self.refusal = self.finish_order().and_then(|draft| draft.hazards.refusal);
         self.abandoned = None;
-        self.stored = commit.manifest;
+        self.stored = commit.tree;
         self.draft = None;
         if commit.has_new_checkpoint {
             self.watchdog = Watchdog::default();
@@ -363,6 +363,8 @@ impl Coordinator {
         if self.ordered.as_ref()?.is_confirmed {
             return Some(true);
         }
+        // To copy the listings costs more than this check.
+        self.gang.reports.values().try_for_each(|it| answer_to(self.serial, it).map(drop))?;
         let listings = self.gang.listings(|it| Some(&answer_to(self.serial, it)?.listing))?;
         let mut ordered = self.ordered.take()?;
         ordered.is_confirmed = ordered.draft.need != Need::None
@@ -390,11 +392,10 @@ impl Coordinator {
             return Vec::new();
         }
         let find = |rank: u32, path: &str| uploads.get(&rank)?.get(path);
-        let manifest = self.basis(*is_final).complete(draft, &find);
-        let is_change = |it: &Manifest| {
-            draft.need != Need::Backlog || it.chunk_ids() != self.stored.chunk_ids()
-        };
-        let Some(manifest) = manifest.filter(is_change) else {
+        let tree = self.basis(*is_final).complete(draft, &find);
+        let is_change =
+            |it: &Tree| draft.need != Need::Backlog || it.chunk_ids() != self.stored.chunk_ids();
+        let Some(tree) = tree.filter(is_change) else {
             self.abandon_order();
             if has_new_checkpoint {
                 return self.warn_if_late(now_ms, OVERWRITTEN);
@@ -403,7 +404,7 @@ impl Coordinator {
             return Vec::new();
         };
         let is_final = *is_final && draft.hazards.refusal.is_none();
-        let commit = Action::Commit(Commit { manifest, has_new_checkpoint, is_final });
+        let commit = Action::Commit(Commit { tree, has_new_checkpoint, is_final });
         draft.hazards.notes.iter().cloned().map(Action::Note).chain([commit]).collect()
     }
 }
@@ -414,7 +415,7 @@ fn answer_to(serial: u64, report: &Report) -> Option<&Answer> {
     report.answer.as_ref().filter(|answer| answer.serial == serial)
 }
 
-fn why_not_resumed(given: &Manifest) -> String {
+fn why_not_resumed(given: &Tree) -> String {
     let newest = paths::shown(given.newest.as_deref().unwrap_or_default());
     format!(
         "the program has saved without reading the restored checkpoint {newest}, so it began again \

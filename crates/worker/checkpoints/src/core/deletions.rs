@@ -6,20 +6,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_base::mutant;
+use raftgrid_trees::{Kind, Tree, paths};
 
-use super::listing::{Kind, Listing, Listings, Seen, Stamp, Written};
-use super::manifest::Manifest;
-use super::{names, paths};
+use super::listing::{Listing, Listings, Seen, Stamp, Written};
+use super::names;
 
 pub(super) struct Deletions<'a> {
-    given: &'a Manifest,
+    given: &'a Tree,
     listings: &'a Listings,
     /// The checkpoint of each series to which a disk has written last, with that stamp.
     latest: BTreeMap<(u32, String), (Stamp, &'a str)>,
 }
 
 impl<'a> Deletions<'a> {
-    pub(super) fn new(given: &'a Manifest, listings: &'a Listings) -> Self {
+    pub(super) fn new(given: &'a Tree, listings: &'a Listings) -> Self {
         let mut latest = BTreeMap::new();
         for (rank, listing) in listings {
             for (path, written) in listing.written.iter().filter(|(_, it)| is_fresh_file(it)) {

@@ -3,7 +3,9 @@
 
 use std::io;
 
-use super::listing::{Entries, Entry, Signs};
+use raftgrid_trees::Entry;
+
+use super::listing::{Entries, Signs};
 
 /// Something that a process of this machine has done to the folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +39,9 @@ pub trait Disk {
 
     /// Returns all events since the last call, in their order.
     fn events(&mut self) -> Vec<Event>;
+
+    /// Returns false only if a scan would certainly find nothing new since the last call.
+    fn may_have_changed(&mut self) -> bool;
 
     /// Deletes a file if it still has this entry, or a folder if it is empty. Returns whether it
     /// did.

@@ -7,21 +7,21 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_base::mutant;
+use raftgrid_trees::{Kind, Stored, Tree, paths};
 
 use super::choice::{choose, newest_of_each_series};
 use super::format::Format;
 use super::hazards::{self, Hazards};
 use super::incomplete::Incomplete;
 use super::judgement::{Judged, Judgement};
-use super::listing::{Kind, Listings};
-use super::manifest::{Manifest, Stored};
+use super::listing::Listings;
 use super::merge::{Merged, merge};
 use super::messages::Wanted;
+use super::names;
 use super::part::{self, Part, Uploads};
 use super::partition::{File, Place, is_data, partition};
 use super::rules::Rules;
 use super::version::Version;
-use super::{names, paths};
 use crate::limits::{BACKLOG_BYTES, POINTER_BYTES_MAX};
 
 /// Why a draft is worth storing.
@@ -44,14 +44,16 @@ pub(super) struct Draft {
     /// It overwrites weights that the newest snapshot has.
     pub(super) replaces_weights: bool,
     pub(super) hazards: Hazards,
+    /// The name of the checkpoint that the program has last called the best one.
+    best: Option<String>,
     /// As in `Plan`.
     pub(super) remnants: BTreeMap<u32, BTreeSet<String>>,
 }
 
 /// The snapshots that a draft builds on, and the job's rules.
 pub(super) struct Basis<'a> {
-    pub(super) given: &'a Manifest,
-    pub(super) stored: &'a Manifest,
+    pub(super) given: &'a Tree,
+    pub(super) stored: &'a Tree,
     pub(super) rules: &'a Rules,
     /// All programs have succeeded, so everything is stored.
     pub(super) is_final: bool,
@@ -75,8 +77,8 @@ impl Basis<'_> {
         Draft { remnants, hazards, ..builder.finish() }
     }
 
-    /// Returns a snapshot with all complete saves, but without the chunks of the unstored ones.
-    pub(super) fn all_complete(&self, listings: &Listings) -> Manifest {
+    /// Returns a snapshot with all complete saves, but without the pieces of the unstored ones.
+    pub(super) fn all_complete(&self, listings: &Listings) -> Tree {
         let versions = self.merge(listings).versions;
         let judgement = Judgement::new(&versions, self.given, listings, self.rules, self.is_final);
         let mut builder = Builder::new(self, &judgement);
@@ -107,7 +109,7 @@ impl Basis<'_> {
     }
 
     /// Returns the snapshot, or `None` if it lacks a part that it needs.
-    pub(super) fn complete(&self, draft: &Draft, uploads: Uploads<'_>) -> Option<Manifest> {
+    pub(super) fn complete(&self, draft: &Draft, uploads: Uploads<'_>) -> Option<Tree> {
         let mut entries = draft.base.clone();
         for part in &draft.parts {
             match part.uploaded(uploads) {
@@ -116,27 +118,32 @@ impl Basis<'_> {
                 None => {}
             }
         }
-        Some(self.manifest(entries))
+        Some(self.tree(draft, entries))
     }
 
-    /// Returns the snapshot with all parts of the draft, but without their chunks.
-    pub(super) fn planned(&self, draft: &Draft) -> Manifest {
+    /// Returns the snapshot with all parts of the draft, but without their pieces.
+    pub(super) fn planned(&self, draft: &Draft) -> Tree {
         let mut entries = draft.base.clone();
         draft.parts.iter().for_each(|part| part.apply(part.planned(), &mut entries));
-        self.manifest(entries)
+        self.tree(draft, entries)
     }
 
-    fn manifest(&self, mut entries: BTreeMap<String, Stored>) -> Manifest {
+    fn tree(&self, draft: &Draft, mut entries: BTreeMap<String, Stored>) -> Tree {
         part::add_folders(&mut entries);
-        let mut manifest = Manifest {
+        let is_named = |path: &&String| Some(paths::name(path)) == draft.best.as_deref();
+        let earlier = self.stored.best.as_ref().filter(|best| entries.contains_key(*best));
+        let best = entries.keys().find(is_named).or(earlier).cloned();
+        let mut tree = Tree {
             root: self.given.root.clone(),
             ranks: self.rules.writers(),
             storage: self.given.storage.clone(),
             newest: self.stored.newest.clone(),
+            best,
             entries,
+            ..Tree::default()
         };
-        manifest.newest = choose(&manifest, self.rules).newest;
-        manifest
+        tree.newest = choose(&tree, self.rules).newest;
+        tree
     }
 }
 
@@ -169,6 +176,8 @@ struct Builder<'a> {
     current: BTreeSet<&'a str>,
     /// The names of the checkpoints that others name: as the best one, or in a link.
     named: BTreeSet<&'a str>,
+    /// The series that have a save with data.
+    series: BTreeSet<&'a str>,
     stored_loose: OnceCell<BTreeMap<Place, Vec<String>>>,
     draft: Draft,
     has_news: bool,
@@ -188,17 +197,21 @@ impl<'a> Builder<'a> {
                 || it.save.place == Place::Rest
         };
         let files = judgement.saves.iter().filter(is_current).flat_map(|it| &it.save.versions);
+        let naming = files.clone().map(|(_, it)| *it).filter(|it| it.signs.best.is_some());
+        let best = naming.max_by_key(|it| it.stored.born).and_then(|it| it.signs.best.clone());
         let named = files.filter_map(|(_, version)| match &version.entry().kind {
             Kind::Link { target } => Some(paths::name(target.trim_end_matches('/'))),
             Kind::File { .. } | Kind::Folder => version.signs.best.as_deref(),
         });
         let named = named.collect();
-        let draft = Draft::default();
+        let draft = Draft { best, ..Draft::default() };
+        let candidates = judgement.saves.iter().filter_map(|it| it.candidate.as_ref());
         Self {
             basis,
             judgement,
             current,
             named,
+            series: candidates.map(|it| it.series.as_str()).collect(),
             stored_loose: OnceCell::new(),
             draft,
             has_news: false,
@@ -234,8 +247,7 @@ impl<'a> Builder<'a> {
     /// A checkpoint that has only just begun has no data yet, unlike its siblings.
     fn is_young(&self, judged: &Judged<'_>) -> bool {
         let series = judged.save.top().map(names::series);
-        let mut siblings = self.judgement.saves.iter().filter_map(|it| it.candidate.as_ref());
-        !self.basis.is_final && siblings.any(|it| Some(&it.series) == series.as_ref())
+        !self.basis.is_final && series.is_some_and(|it| self.series.contains(it.as_str()))
     }
 
     /// The snapshot keeps the old version of a save until it has the new one. Returns its paths.
@@ -386,9 +398,15 @@ impl<'a> Builder<'a> {
             Kind::Folder => false,
         };
         let named = ahead.iter().filter(|it| it.save.place != Place::Rest);
-        let begun =
-            Vec::from_iter(named.flat_map(|it| &it.save.data).filter(|(_, it)| it.is_new()));
-        let follows = |pointer: &Version| begun.iter().any(|(_, version)| pointer.follows(version));
+        let begun = named.flat_map(|it| &it.save.data).map(|(_, it)| *it).filter(|it| it.is_new());
+        let mut begun = Vec::from_iter(begun);
+        begun.sort_by_key(|it| (it.writer(), it.stored.born));
+        let follows = |pointer: &Version| {
+            let own = &begun[begun.partition_point(|it| it.writer() < pointer.writer())..];
+            let key = (pointer.writer(), pointer.stored.born);
+            let mut earlier = own.iter().take_while(|it| (it.writer(), it.stored.born) < key);
+            earlier.any(|version| pointer.follows(version))
+        };
         self.loose_files()
             .filter(is_pointer)
             .any(|(_, it)| it.is_new() && !it.signs.is_open && follows(it))
@@ -412,7 +430,7 @@ impl<'a> Builder<'a> {
 }
 
 /// Returns the paths of the loose data in a snapshot.
-fn loose_data(stored: &Manifest, rules: &Rules) -> BTreeMap<Place, Vec<String>> {
+fn loose_data(stored: &Tree, rules: &Rules) -> BTreeMap<Place, Vec<String>> {
     let versions = merge(stored, stored, &Listings::new()).versions;
     let loose = partition(&versions, rules).into_iter().filter(|save| save.top().is_none());
     loose

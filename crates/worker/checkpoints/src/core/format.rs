@@ -1,6 +1,6 @@
 //! Recognizes the framework that has written a folder, by the names in it.
 
-use super::paths;
+use raftgrid_trees::paths;
 
 /// `raftgrid.saving` creates this file when a save begins.
 pub(super) const SAVING: &str = ".raftgrid-saving";

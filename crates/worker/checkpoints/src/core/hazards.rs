@@ -1,10 +1,11 @@
 //! Finds what keeps saves from being stored, and what would differ from a run on one shared disk.
 
+use raftgrid_trees::paths;
+
 use super::incomplete::Incomplete;
 use super::judgement::{Judged, Judgement};
 use super::listing::Listings;
 use super::partition::Place;
-use super::paths;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Hazards {

@@ -5,8 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use raftgrid_trees::paths;
+
 use super::listing::{Origin, Stamp};
-use super::{names, paths};
+use super::names;
 use crate::limits::{COUNTED_PATHS_MAX, SHAPES_MAX};
 
 /// Of one path. `Written` describes the fields.

@@ -1,6 +1,6 @@
 //! The reasons why a save isn't stored, in the words that its user reads.
 
-use super::paths;
+use raftgrid_trees::paths;
 
 /// Why a save isn't complete yet.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

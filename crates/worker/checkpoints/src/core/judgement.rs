@@ -1,17 +1,19 @@
 //! Gives all saves of the merged folder their verdicts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+
+use raftgrid_trees::{Tree, paths};
 
 use super::choice::{Candidate, Class, newest_of_each_series};
 use super::incomplete::{Incomplete, Verdict};
+use super::latest::Latest;
 use super::listing::Listings;
-use super::manifest::Manifest;
 use super::partition::{File, Place, Save, partition};
 use super::rules::Rules;
 use super::teams::Teams;
 use super::verdict::Judge;
 use super::version::{Version, Versions};
-use super::{names, partial_copies, paths};
+use super::{names, partial_copies};
 
 pub(super) struct Judged<'a> {
     pub(super) save: Save<'a>,
@@ -55,13 +57,15 @@ pub(super) struct Judgement<'a> {
     /// That of the saves from which the program can resume. `None` if there is none.
     pub(super) class: Option<Class>,
     rules: &'a Rules,
+    /// The files of the complete checkpoints that aren't stored yet.
+    completed: Latest<'a>,
 }
 
 impl<'a> Judgement<'a> {
     /// If `is_final`, all programs have succeeded, so every save has ended.
     pub(super) fn new(
         versions: &'a Versions,
-        given: &Manifest,
+        given: &Tree,
         listings: &Listings,
         rules: &'a Rules,
         is_final: bool,
@@ -87,7 +91,7 @@ impl<'a> Judgement<'a> {
         let saves = Vec::from_iter(saves.into_iter().zip(candidates).map(judge));
         let candidates = saves.iter().filter_map(|it| it.candidate.as_ref());
         let class = candidates.filter(|it| it.is_allowed(rules)).map(|it| it.class).max();
-        let mut judgement = Self { saves, class, rules };
+        let mut judgement = Self { saves, class, rules, completed: Latest::default() };
         judgement.complete_earlier_saves();
         judgement
     }
@@ -113,33 +117,45 @@ impl<'a> Judgement<'a> {
 
     /// Whether a file's writer has completed a checkpoint since.
     pub(super) fn is_before_checkpoint(&self, version: &Version) -> bool {
-        let complete = self.checkpoints().filter(|it| it.verdict.is_ok() && it.is_new());
-        has_later_file(complete, version)
+        self.completed.has_file_after(version)
     }
 
     /// Saves don't overlap. So a save needs no quiet time once its writers have gone on: to a later
     /// step of its series, or to a checkpoint.
     fn complete_earlier_saves(&mut self) {
-        let passed = |this: &Self, has_gone_on: &dyn Fn(&Self, &Judged<'_>) -> bool| {
-            let all = this.saves.iter().enumerate();
-            Vec::from_iter(all.filter(|(_, it)| has_gone_on(this, it)).map(|(index, _)| index))
-        };
-        for index in passed(self, &Self::is_before_later_step) {
-            self.saves[index].verdict = Ok(());
-        }
-        for index in passed(self, &Self::is_before_some_checkpoint) {
-            self.saves[index].verdict = Ok(());
+        self.complete_before_later_steps();
+        let mut completed = Latest::default();
+        let complete = self.checkpoints().filter(|it| it.verdict.is_ok() && it.is_new());
+        complete.for_each(|judged| completed.add(&judged.save.data));
+        self.completed = completed;
+        for index in 0..self.saves.len() {
+            if self.is_before_some_checkpoint(&self.saves[index]) {
+                self.saves[index].verdict = Ok(());
+            }
         }
     }
 
-    fn is_before_later_step(&self, judged: &Judged<'_>) -> bool {
-        let (Err(Incomplete::NotQuiet(_)), Some(own)) = (&judged.verdict, &judged.candidate) else {
-            return false;
-        };
-        let steps = names::steps(&own.path);
-        let is_later = |it: &Candidate| it.series == own.series && names::steps(&it.path) > steps;
-        let later = self.saves.iter().filter(|it| it.candidate.as_ref().is_some_and(is_later));
-        judged.is_new() && restless(judged).all(|version| has_later_file(later.clone(), version))
+    fn complete_before_later_steps(&mut self) {
+        let mut all_series = BTreeMap::<String, BTreeMap<_, Vec<&mut Judged<'a>>>>::new();
+        for judged in &mut self.saves {
+            let Some(own) = &judged.candidate else { continue };
+            let series = all_series.entry(own.series.clone()).or_default();
+            series.entry(names::steps(&own.path)).or_default().push(judged);
+        }
+        for series in all_series.into_values() {
+            let mut later = Latest::default();
+            for mut of_step in series.into_values().rev() {
+                for judged in &mut of_step {
+                    if matches!(judged.verdict, Err(Incomplete::NotQuiet(_)))
+                        && judged.is_new()
+                        && restless(judged).all(|version| later.has_file_after(version))
+                    {
+                        judged.verdict = Ok(());
+                    }
+                }
+                of_step.iter().for_each(|judged| later.add(&judged.save.data));
+            }
+        }
     }
 
     fn is_before_some_checkpoint(&self, judged: &Judged<'_>) -> bool {
@@ -156,14 +172,6 @@ impl<'a> Judgement<'a> {
 fn restless<'a>(judged: &'a Judged<'_>) -> impl Iterator<Item = &'a Version> {
     let all = judged.save.data.iter().map(|(_, version)| *version);
     all.filter(|version| version.is_new() && !version.is_quiet())
-}
-
-fn has_later_file<'a, 'b: 'a>(
-    saves: impl Iterator<Item = &'a Judged<'b>>,
-    version: &Version,
-) -> bool {
-    let mut files = saves.flat_map(|judged| &judged.save.data);
-    files.any(|(_, other)| other.is_written() && other.follows(version))
 }
 
 /// What the program has left is its result, unless a part of it is on no disk. A best model that

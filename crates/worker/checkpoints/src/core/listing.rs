@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Not;
 
+use raftgrid_trees::Entry;
 use serde::{Deserialize, Serialize};
 
 /// A reading of a member's Lamport clock. The clock ticks with each change that the member sees.
@@ -21,36 +22,6 @@ impl Seen {
 
 /// The content of a folder, by path.
 pub type Entries = BTreeMap<String, Entry>;
-
-/// A file, folder or link. Two equal entries of a path have the same content.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
-    pub kind: Kind,
-    /// The permission bits.
-    pub mode: u32,
-    /// Its mtime, in Unix nanoseconds.
-    pub modified_ns: i64,
-    /// Its ctime, which no program can set. Only those of one disk can be compared.
-    pub changed_ns: i64,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Kind {
-    File { bytes: u64 },
-    Folder,
-    Link { target: String },
-}
-
-impl Entry {
-    /// Returns the size of a file, and `None` for a folder or link.
-    pub fn file_bytes(&self) -> Option<u64> {
-        match self.kind {
-            Kind::File { bytes } => Some(bytes),
-            Kind::Folder | Kind::Link { .. } => None,
-        }
-    }
-}
 
 /// What the bytes of a file say about its end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,6 +62,9 @@ pub struct Signs {
     /// The settings of a `Trainer` in which all ranks read files that only rank 0 writes.
     #[serde(skip_serializing_if = "Not::not")]
     pub loads_best: bool,
+    /// A renamed or copied folder of the snapshot, of which this member got only its own files.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub is_partial: bool,
 }
 
 /// Where a path was before the program renamed or copied a folder.

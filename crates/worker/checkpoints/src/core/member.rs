@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use std::io;
 
 use super::disk::Disk;
-use super::listing::{Entries, Listing, Seen};
-use super::manifest::Manifest;
+use super::listing::{Entries, Seen};
 use super::messages::{Answer, Plan, Program, Report, Start, Upload, Wanted};
 use super::rules::Rules;
+use super::share::Share;
 pub use super::tracker::Moment;
 use super::tracker::Tracker;
 
@@ -27,6 +27,10 @@ pub struct Member {
     rank: u32,
     tracker: Tracker,
     report: Report,
+    /// Rises whenever the report may have changed.
+    revision: u64,
+    /// The current look needs no scan.
+    is_idle: bool,
     /// Of the order that it carries out.
     serial: Option<u64>,
     /// The progress of that order, from before the current look. `None` while files are copied.
@@ -37,21 +41,22 @@ pub struct Member {
 }
 
 impl Member {
-    /// Call it after the restore, and before the program starts. `given` is the snapshot as this
-    /// member has got it.
+    /// Call it after the restore, and before the program starts.
     pub fn start(
         disk: &mut dyn Disk,
         rank: u32,
-        given: &Manifest,
+        share: &Share,
         start: Start,
         rules: &Rules,
     ) -> io::Result<Self> {
-        let mut tracker = Tracker::start(disk, given, rules)?;
+        let mut tracker = Tracker::start(disk, share, rules)?;
         let listing = tracker.first_look(disk)?.clone();
         Ok(Self {
             rank,
             tracker,
             report: Report { start, listing, ..Report::default() },
+            revision: 1,
+            is_idle: false,
             serial: None,
             upload: None,
             seen: Seen::default(),
@@ -61,6 +66,26 @@ impl Member {
 
     pub fn report(&self) -> &Report {
         &self.report
+    }
+
+    /// Returns a number that stays the same only while the report does. It is never 0.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Call it just before the program starts. To serve files to other members isn't to resume.
+    pub fn forget_reads(&mut self, disk: &mut dyn Disk) {
+        self.tracker.forget_reads(disk);
+    }
+
+    /// Makes the next look scan the folder. The kernel doesn't announce every change.
+    pub fn expect_changes(&mut self) {
+        self.tracker.expect_changes();
+    }
+
+    /// Whether the last look has found the folder unchanged without a scan.
+    pub fn is_idle(&self) -> bool {
+        self.is_idle
     }
 
     /// Returns the content of the folder at the last look.
@@ -82,7 +107,8 @@ impl Member {
         upload: Option<Upload>,
     ) -> io::Result<bool> {
         self.upload = upload;
-        Ok(self.tracker.is_being_written(disk, now_ms)? || self.must_answer())
+        self.is_idle = self.tracker.is_idle(disk, now_ms) && !self.must_answer();
+        Ok(self.must_answer() || (!self.is_idle && self.tracker.is_being_written(disk)?))
     }
 
     fn must_answer(&self) -> bool {
@@ -97,10 +123,19 @@ impl Member {
         program: Program,
         open: &BTreeSet<String>,
     ) -> io::Result<()> {
-        let listing = self.tracker.look(disk, moment, open)?.clone();
-        self.answer(&listing);
-        self.report.listing = listing;
-        self.report.has_resumed = self.tracker.has_resumed();
+        self.is_idle &= program == Program::Running;
+        if !self.is_idle {
+            let listing = self.tracker.look(disk, moment, open)?;
+            if self.report.listing != *listing {
+                self.report.listing = listing.clone();
+                self.revision += 1;
+            }
+        }
+        let has_other_answer = self.answer();
+        let has_resumed = self.tracker.has_resumed();
+        let is_same = (self.report.has_resumed, self.report.program) == (has_resumed, program);
+        self.revision += u64::from(has_other_answer || !is_same);
+        self.report.has_resumed = has_resumed;
         self.report.program = program;
         match program {
             Program::Interrupted => {
@@ -112,13 +147,20 @@ impl Member {
     }
 
     /// The first listing after the copy stays in the answer, because the program may then go on.
-    fn answer(&mut self, listing: &Listing) {
-        let listing = match self.report.answer.take() {
-            Some(answer) if Some(answer.serial) == self.serial => answer.listing,
-            _ => listing.clone(),
+    /// Returns whether the answer has changed.
+    fn answer(&mut self) -> bool {
+        let Some((serial, upload)) = self.serial.zip(self.upload.take()) else {
+            return self.report.answer.take().is_some();
         };
-        let progress = self.serial.zip(self.upload.take());
-        self.report.answer = progress.map(|(serial, upload)| Answer { serial, listing, upload });
+        match self.report.answer.as_mut().filter(|answer| answer.serial == serial) {
+            Some(answer) if answer.upload == upload => return false,
+            Some(answer) => answer.upload = upload,
+            None => {
+                let listing = self.report.listing.clone();
+                self.report.answer = Some(Answer { serial, listing, upload });
+            }
+        }
+        true
     }
 
     pub fn obey(&mut self, disk: &mut dyn Disk, plan: &Plan, now_ms: u64) -> Duty {

@@ -6,13 +6,13 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_base::mutant;
+use raftgrid_trees::{Entry, Kind, Stored, Tree, paths};
 
 use super::deletions::Deletions;
-use super::listing::{Entry, Kind, Listings, Written};
-use super::manifest::{Manifest, Stored};
+use super::listing::{Listings, Written};
 use super::moves::{self, Fate, Move};
 use super::version::{Source, Version, Versions};
-use super::{names, paths};
+use super::{names, share};
 
 /// The ranks of a gang save together, so they are less than this many saves apart.
 const SAVES_APART: u32 = 2;
@@ -27,7 +27,7 @@ pub(super) struct Merged {
 }
 
 /// `given` is the snapshot at the start of the attempt, and `stored` the newest one.
-pub(super) fn merge(given: &Manifest, stored: &Manifest, listings: &Listings) -> Merged {
+pub(super) fn merge(given: &Tree, stored: &Tree, listings: &Listings) -> Merged {
     let deletions = Deletions::new(given, listings);
     let moves = moves::find(listings);
     let mut merged = Merged::default();
@@ -52,6 +52,7 @@ pub(super) fn merge(given: &Manifest, stored: &Manifest, listings: &Listings) ->
             merged.add_given(path, restored, listings);
         }
     }
+    moves.values().flatten().for_each(|moved| merged.add_withheld(moved, given, listings));
     for (path, untouched) in given.entries.iter().filter(|(it, _)| !deletions.has_taken_given(it)) {
         merged.add_given(path, untouched, listings);
     }
@@ -74,7 +75,7 @@ enum Left {
 
 impl Merged {
     /// Leaves out the files that the program hasn't given their final names yet.
-    pub(super) fn remove_staged(&mut self, stored: &Manifest) {
+    pub(super) fn remove_staged(&mut self, stored: &Tree) {
         let settled = stored.entries.keys().filter(|path| !names::is_temporary(path));
         let known_names = OnceCell::new();
         let is_like_stored = |path: &str| {
@@ -125,7 +126,7 @@ impl Merged {
     }
 
     /// A member may have overwritten or deleted its part of a moved folder that is stored already.
-    fn add_stored_parts(&mut self, moves: &BTreeMap<&str, Vec<Move<'_>>>, stored: &Manifest) {
+    fn add_stored_parts(&mut self, moves: &BTreeMap<&str, Vec<Move<'_>>>, stored: &Tree) {
         if moves.is_empty() {
             return;
         }
@@ -140,6 +141,20 @@ impl Merged {
                 version.origin = Some(moved.origin.clone());
                 version.writes = None;
                 self.add(&path, version);
+            }
+        }
+    }
+
+    /// A restored folder moves with all its files, also those that the mover didn't get.
+    fn add_withheld(&mut self, moved: &Move<'_>, given: &Tree, listings: &Listings) {
+        if !moved.is_partial {
+            return;
+        }
+        for (path, stored) in paths::below(&given.entries, &moved.origin.path) {
+            if let Some(name) = paths::inside(path, &moved.origin.path)
+                && share::is_of_others(stored, moved.rank)
+            {
+                self.add_given(&paths::join(moved.to, name), stored, listings);
             }
         }
     }
@@ -171,7 +186,7 @@ impl Merged {
         }
     }
 
-    fn settle(&mut self, stored: &Manifest) {
+    fn settle(&mut self, stored: &Tree) {
         let above = self.versions.keys().flat_map(|path| paths::ancestors(path));
         for folder in BTreeSet::from_iter(above.map(str::to_owned)) {
             let all = self.versions.entry(folder).or_default();
@@ -187,12 +202,9 @@ impl Merged {
                 let is_same =
                     |old: &&Stored| old.writer == version.writer() && old.entry == *version.entry();
                 let found = known.and_then(|known| known.all().find(is_same));
-                version.stored.chunks.extend(
-                    found
-                        .filter(|_| version.source != Source::Snapshot)
-                        .into_iter()
-                        .flat_map(|it| it.chunks.clone()),
-                );
+                if let Some(found) = found.filter(|_| version.source != Source::Snapshot) {
+                    version.stored.pieces.clone_from(&found.pieces);
+                }
                 version.is_unstored = found.is_none();
                 version.is_known = known.is_some();
             }
@@ -201,7 +213,7 @@ impl Merged {
 }
 
 pub(super) fn plain_folder() -> Stored {
-    Stored::new(Entry { kind: Kind::Folder, mode: 0o755, modified_ns: 0, changed_ns: 0 }, 0, 0)
+    Stored::new(Entry::plain_folder(), 0, 0)
 }
 
 /// Drops the versions of members that no longer write this path, as a shared disk would.

@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftgrid_trees::{Entry, Piece};
 use serde::{Deserialize, Serialize};
 
-use super::listing::{Entry, Listing, Seen};
-use super::manifest::Chunk;
+use super::listing::{Listing, Seen};
 
 /// The state of a member's program.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,7 +49,7 @@ pub struct Report {
 pub struct Answer {
     /// That of the order.
     pub serial: u64,
-    /// From after the member has copied its files.
+    /// From after the member has copied or opened its files.
     pub listing: Listing,
     pub upload: Upload,
 }
@@ -67,7 +67,7 @@ pub enum Upload {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Uploaded {
     pub entry: Entry,
-    pub chunks: Vec<Chunk>,
+    pub pieces: Vec<Piece>,
 }
 
 /// From the coordinator to all members. The first one lets them start their programs.
@@ -86,7 +86,7 @@ pub struct Plan {
     pub end: Option<End>,
 }
 
-/// Asks all members to copy files, list their folders again, and upload the copies.
+/// Asks all members to copy or open files, list their folders again, and upload the files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
     pub serial: u64,
@@ -102,6 +102,8 @@ pub struct Wanted {
     pub is_required: bool,
     /// It is a log. Its beginning is still right when it has grown.
     pub is_growing: bool,
+    /// The program will hardly write this path again, so the file needs no copy.
+    pub is_lasting: bool,
 }
 
 /// Says that no more snapshots follow.

@@ -8,7 +8,8 @@
 //! 3. give each save a `verdict`,
 //! 4. make a `draft` of the next snapshot.
 //!
-//! `restore` plans how a folder gets a snapshot back, and `choice` says where the program resumes.
+//! A report travels as `patches`. `share` says which files of a snapshot a member needs, `restore`
+//! plans how its folder gets them, and `choice` says where the program resumes.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
@@ -23,8 +24,9 @@ mod hazards;
 mod history;
 mod incomplete;
 mod judgement;
+pub mod known;
+mod latest;
 pub mod listing;
-pub mod manifest;
 pub mod member;
 mod merge;
 pub mod messages;
@@ -33,10 +35,11 @@ pub mod names;
 mod part;
 mod partial_copies;
 mod partition;
-pub mod paths;
+pub mod patches;
 pub mod record;
 pub mod restore;
 pub mod rules;
+pub mod share;
 mod teams;
 mod tracker;
 mod verdict;

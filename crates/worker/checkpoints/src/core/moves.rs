@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use super::listing::{Kind, Listing, Listings, Origin, Written};
-use super::manifest::{Manifest, Stored};
-use super::{names, paths};
+use raftgrid_trees::{Kind, Stored, Tree, paths};
+
+use super::listing::{Listing, Listings, Origin, Written};
+use super::names;
 
 /// What has become of another member's file.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -25,8 +26,12 @@ pub(super) struct Move<'a> {
     pub(super) to: &'a str,
     /// The files with data that have moved on that disk, by their paths in the folder.
     files: Vec<(&'a str, &'a Written)>,
-    /// Which save of its origin it is, if no file says so.
-    departure: Option<u32>,
+    /// How often the first of those files with some steps was written, by their families.
+    writes: BTreeMap<String, BTreeMap<Vec<u64>, Option<u32>>>,
+    /// Which save of its origin it is, for a file without siblings.
+    departure: Option<Option<u32>>,
+    /// Its origin is from the snapshot, and that disk lacks the other members' files in it.
+    pub(super) is_partial: bool,
 }
 
 /// Returns all moves by their origins.
@@ -36,8 +41,7 @@ pub(super) fn find(listings: &Listings) -> BTreeMap<&str, Vec<Move<'_>>> {
         let folders = listing.written.iter().filter(|(_, it)| it.entry.kind == Kind::Folder);
         for (to, folder) in folders {
             let Some(origin) = &folder.origin else { continue };
-            let files = moved_files(listing, to);
-            let found = Move { rank: *rank, origin, to, files, departure: folder.writes };
+            let found = Move::new(*rank, origin, to, folder, moved_files(listing, to));
             moves.entry(&origin.path).or_default().push(found);
         }
     }
@@ -53,7 +57,29 @@ fn moved_files<'a>(listing: &'a Listing, to: &str) -> Vec<(&'a str, &'a Written)
     files.filter_map(|(path, written)| Some((paths::inside(path, to)?, written))).collect()
 }
 
-impl Move<'_> {
+impl<'a> Move<'a> {
+    fn new(
+        rank: u32,
+        origin: &'a Origin,
+        to: &'a str,
+        folder: &Written,
+        files: Vec<(&'a str, &'a Written)>,
+    ) -> Self {
+        let written = || files.iter().filter(|(_, it)| it.writes != Some(0));
+        let mut writes = BTreeMap::<_, BTreeMap<_, _>>::new();
+        for (name, file) in written() {
+            let family = writes.entry(names::family(name)).or_default();
+            family.entry(names::steps(name)).or_insert(file.writes);
+        }
+        let least = written().map(|(_, it)| it.writes).min();
+        let departure = least.or(files.is_empty().then_some(folder.writes));
+        // The program may have deleted the restored folder, and filled another one at its path.
+        let is_restored = |it: &Written| it.origin.as_ref().is_some_and(|it| it.is_restored);
+        let is_old = files.is_empty() || files.iter().any(|(_, it)| is_restored(it));
+        let is_partial = folder.signs.is_partial && is_old;
+        Self { rank, origin, to, files, writes, departure, is_partial }
+    }
+
     /// `name` is the file's path in the origin. Returns `None` if the move doesn't concern it.
     pub(super) fn fate(&self, name: &str, written: &Written) -> Option<Fate> {
         let Some((writes, moved)) = written.writes.zip(self.writes_when_moved(name)?) else {
@@ -66,25 +92,19 @@ impl Move<'_> {
     /// Returns how often the file had been written then, as its siblings show. The outer `None`
     /// means that the folder had no such file from this attempt.
     fn writes_when_moved(&self, name: &str) -> Option<Option<u32>> {
-        let written = || self.files.iter().filter(|(_, it)| it.writes != Some(0));
-        let family = names::family(name);
-        let mut siblings = written().filter(|(own, _)| names::family(own) == family).peekable();
-        if siblings.peek().is_some() {
-            return Some(
-                siblings.find(|(own, _)| names::steps(own) == names::steps(name))?.1.writes,
-            );
+        match self.writes.get(&names::family(name)) {
+            Some(siblings) => siblings.get(&names::steps(name)).copied(),
+            None => self.departure,
         }
-        let least = written().map(|(_, it)| it.writes).min();
-        least.or(self.files.is_empty().then_some(self.departure))
     }
 
     /// Returns what a snapshot has of the other members' files, by their paths in the folder. It
     /// may have stored the folder under an earlier name.
-    pub(super) fn stored_files<'a>(
+    pub(super) fn stored_files<'b>(
         &self,
-        by_birth: &BTreeMap<(u32, u64), Vec<&'a str>>,
-        stored: &'a Manifest,
-    ) -> Vec<(&'a str, &'a Stored)> {
+        by_birth: &BTreeMap<(u32, u64), Vec<&'b str>>,
+        stored: &'b Tree,
+    ) -> Vec<(&'b str, &'b Stored)> {
         let is_written = |(_, it): &&(&str, &Written)| it.writes != Some(0);
         let Some((name, written)) = self.files.iter().find(is_written) else { return Vec::new() };
         let places = by_birth.get(&(self.rank, written.born)).into_iter().flatten();

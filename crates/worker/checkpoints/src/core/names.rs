@@ -1,6 +1,6 @@
 //! What the names in a checkpoint folder say.
 
-use super::paths::{join, name, parent, upwards};
+use raftgrid_trees::paths::{join, name, parent, upwards};
 
 /// Endings of logs, plots and settings.
 const SIDE_ENDINGS: [&str; 19] = [

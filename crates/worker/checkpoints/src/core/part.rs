@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::listing::{Entry, Kind};
-use super::manifest::Stored;
+use raftgrid_trees::{Entry, Kind, Stored, paths};
+
 use super::merge::plain_folder;
 use super::messages::{Uploaded, Wanted};
+use super::names;
 use super::partition::{File, Place, Save};
-use super::paths;
 use super::version::{Source, Version};
 
 /// The path, the writer and the entry of each file with data.
@@ -59,9 +59,10 @@ impl Part {
             let (path, bytes) = missing(version)?;
             let is_required = self.is_required;
             let is_growing = version.signs.is_growing;
+            let is_lasting = is_lasting(path, version);
             Some((
                 version.writer(),
-                Wanted { path: path.to_owned(), bytes, is_required, is_growing },
+                Wanted { path: path.to_owned(), bytes, is_required, is_growing, is_lasting },
             ))
         })
     }
@@ -75,14 +76,14 @@ impl Part {
     pub(super) fn uploaded(&self, uploads: Uploads<'_>) -> Option<Vec<(&str, Stored)>> {
         let as_stored = |version: &Version| {
             let Some((path, _)) = missing(version) else { return Some(version.stored.clone()) };
-            let Uploaded { entry, chunks } = uploads(version.writer(), path)?.clone();
+            let Uploaded { entry, pieces } = uploads(version.writer(), path)?.clone();
             let is_right = entry == *version.entry() || (self.save.is_none() && !self.is_required);
-            is_right.then_some(Stored { entry, chunks, ..version.stored.clone() })
+            is_right.then_some(Stored { entry, pieces, ..version.stored.clone() })
         };
         self.files.iter().map(|(path, it)| Some((path.as_str(), as_stored(it)?))).collect()
     }
 
-    /// Returns its files as they would be stored, without their chunks.
+    /// Returns its files as they would be stored, without their pieces.
     pub(super) fn planned(&self) -> Vec<(&str, Stored)> {
         self.files.iter().map(|(path, it)| (path.as_str(), it.stored.clone())).collect()
     }
@@ -100,6 +101,13 @@ fn missing(version: &Version) -> Option<(&str, u64)> {
         Source::Disk(path) if version.is_unstored => Some((path, version.entry().file_bytes()?)),
         Source::Disk(_) | Source::Snapshot | Source::Lost => None,
     }
+}
+
+/// Whether the path belongs to one step, and the program has put only one file there.
+fn is_lasting(path: &str, version: &Version) -> bool {
+    // The count of a renamed file is that of its origin.
+    let is_first = version.origin.is_some() || version.writes <= Some(1);
+    names::is_in_step(path) && is_first && !version.is_known
 }
 
 /// Adds one writer's version of a path.

@@ -4,11 +4,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftgrid_trees::paths;
+
+use super::names;
 use super::partition::{File, Place, Save};
-use super::{names, paths};
 
 /// What a copy keeps of a file, and the disk that has it.
 type Likeness<'a> = (u32, &'a str, Option<u64>, i64);
+
+/// The saves with several files, by the names of those.
+type ByName<'a> = BTreeMap<&'a str, Vec<&'a Save<'a>>>;
 
 /// Returns the places of the saves that have some files of a save from another series, but not all.
 pub(super) fn find(saves: &[Save<'_>]) -> BTreeSet<Place> {
@@ -25,18 +30,22 @@ pub(super) fn find(saves: &[Save<'_>]) -> BTreeSet<Place> {
         let partial = twins.into_values().filter(|copy| lacks_a_file_of(source, copy));
         found.extend(partial.map(|copy| copy.place.clone()));
     }
-    found.extend(saves.iter().filter(|it| has_only_marker(it, saves)).map(|it| it.place.clone()));
+    let mut by_name = ByName::new();
+    for save in saves.iter().filter(|save| save.data.len() > 1) {
+        save.data.iter().for_each(|(it, _)| by_name.entry(paths::name(it)).or_default().push(save));
+    }
+    let markers = saves.iter().filter(|it| has_only_marker(it, &by_name));
+    found.extend(markers.map(|it| it.place.clone()));
     found
 }
 
 /// A marker that is copied first hasn't got its old time yet, so only its name shows the source.
-fn has_only_marker(copy: &Save<'_>, saves: &[Save<'_>]) -> bool {
+fn has_only_marker(copy: &Save<'_>, by_name: &ByName<'_>) -> bool {
     let [(own, version)] = copy.data[..] else { return false };
-    let has_name =
-        |save: &&Save<'_>| save.data.iter().any(|(path, _)| paths::name(path) == paths::name(own));
+    let mut sources = by_name.get(paths::name(own)).into_iter().flatten();
     version.is_new()
         && !names::has_weights(own)
-        && saves.iter().filter(has_name).any(|source| lacks_a_file_of(source, copy))
+        && sources.any(|source| lacks_a_file_of(source, copy))
 }
 
 fn likeness((path, version): File<'_>) -> Likeness<'_> {

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftgrid_trees::{Kind, paths};
+
 use super::format::{self, Format};
-use super::listing::Kind;
+use super::names;
 use super::rules::Rules;
 use super::version::{Version, Versions};
-use super::{names, paths};
 
 /// A version with its path.
 pub(super) type File<'a> = (&'a str, &'a Version);

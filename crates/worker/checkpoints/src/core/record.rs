@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use raftgrid_trees::{Entry, Kind};
 use serde::{Deserialize, Serialize};
 
-use super::listing::{Entries, Entry, Kind};
+use super::listing::Entries;
 
 /// The writer of a file, as far as the record knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

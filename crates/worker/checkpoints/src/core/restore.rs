@@ -4,18 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use raftgrid_base::mutant;
+use raftgrid_trees::{Entry, Kind, Stored, Tree, paths};
 
 use super::choice::{Choice, choose};
 use super::disk::Disk;
 use super::draft::Basis;
-use super::listing::{Entries, Entry, Kind, Listings};
-use super::manifest::{Manifest, Stored};
+use super::listing::{Entries, Listings};
+use super::names;
 use super::record::{Author, Record};
 use super::rules::Rules;
+use super::share::Share;
 use super::tracker::Tracker;
-use super::{names, paths};
 
-/// Says whether the file at a path has the chunks of a stored one.
+/// Says whether the file at a path has the content of a stored one.
 pub type HasContent<'a> = &'a dyn Fn(&str, &Stored) -> bool;
 
 /// In the order in which to carry them out.
@@ -47,7 +48,7 @@ pub enum Storage<'a> {
 /// Plans the restore of `wanted` into a folder with the content `present`.
 pub fn plan(
     present: &Entries,
-    wanted: &Manifest,
+    wanted: &Tree,
     storage: Storage<'_>,
     has_content: HasContent<'_>,
 ) -> Steps {
@@ -132,7 +133,7 @@ fn is_right(path: &str, entry: &Entry, stored: &Stored, has_content: HasContent<
 
 /// Recognizes the saves that a snapshot lacks. The program could take them for its checkpoints.
 struct Leftovers<'a> {
-    wanted: &'a Manifest,
+    wanted: &'a Tree,
     /// The numbered series of the snapshot's checkpoints.
     series: BTreeSet<String>,
     /// The families of the names of its files.
@@ -140,7 +141,7 @@ struct Leftovers<'a> {
 }
 
 impl<'a> Leftovers<'a> {
-    fn new(wanted: &'a Manifest) -> Self {
+    fn new(wanted: &'a Tree) -> Self {
         let weights = wanted.entries.keys().filter(|path| names::has_weights(path));
         let tops = weights.chain(&wanted.newest).flat_map(|path| paths::upwards(path));
         let series = tops.filter(|top| names::is_numbered(top)).map(names::series).collect();
@@ -173,12 +174,7 @@ impl<'a> Leftovers<'a> {
 
 impl Storage<'_> {
     /// Returns what a member's folder must have. `given` is its view of the snapshot.
-    pub fn wanted(
-        self,
-        disk: &mut dyn Disk,
-        given: &Manifest,
-        rules: &Rules,
-    ) -> io::Result<Manifest> {
+    pub fn wanted(self, disk: &mut dyn Disk, given: &Tree, rules: &Rules) -> io::Result<Tree> {
         match self {
             // A snapshot from elsewhere may be newer than all that is here.
             Self::Shared(_, name) if [name, ""].contains(&given.storage.as_str()) => {
@@ -194,12 +190,7 @@ impl Storage<'_> {
 
 /// Returns what a person has left of a snapshot. A checkpoint goes whole. If none is left, the
 /// program would begin from zero, so all return.
-fn without_deleted(
-    given: &Manifest,
-    record: &Record,
-    present: &Entries,
-    rules: &Rules,
-) -> Manifest {
+fn without_deleted(given: &Tree, record: &Record, present: &Entries, rules: &Rules) -> Tree {
     let mut rest = given.clone();
     let is_gone = |top: &str| {
         let mut files =
@@ -215,8 +206,8 @@ fn without_deleted(
 
 /// Returns what the folder on shared storage must have. It decides what exists. Its complete
 /// checkpoints stay, and an incomplete one gets its stored files back.
-fn of_shared_storage(disk: &mut dyn Disk, given: &Manifest, rules: &Rules) -> io::Result<Manifest> {
-    let mut tracker = Tracker::start(disk, given, rules)?;
+fn of_shared_storage(disk: &mut dyn Disk, given: &Tree, rules: &Rules) -> io::Result<Tree> {
+    let mut tracker = Tracker::start(disk, &Share::whole(given, 0), rules)?;
     let listings: Listings = BTreeMap::from([(0, tracker.first_look(disk)?.clone())]);
     let found = Basis { given, stored: given, rules, is_final: false }.all_complete(&listings);
     let is_rotated = was_rotated_away(given, &found, tracker.present());
@@ -225,7 +216,7 @@ fn of_shared_storage(disk: &mut dyn Disk, given: &Manifest, rules: &Rules) -> io
 
 /// Whether the program has deleted the newest stored checkpoint for a later one, and none of those
 /// is known to be complete. An older one that it has left must not take its place.
-fn was_rotated_away(given: &Manifest, found: &Manifest, present: &Entries) -> bool {
+fn was_rotated_away(given: &Tree, found: &Tree, present: &Entries) -> bool {
     let Some(newest) = given.newest.as_deref() else { return false };
     let is_later = |path: &String| {
         names::series(path) == names::series(newest) && names::steps(path) > names::steps(newest)
@@ -236,7 +227,7 @@ fn was_rotated_away(given: &Manifest, found: &Manifest, present: &Entries) -> bo
 }
 
 /// Returns `found` if a program can resume from it as well as from `given`.
-fn with_choice(mut found: Manifest, given: &Manifest, rules: &Rules) -> Manifest {
+fn with_choice(mut found: Tree, given: &Tree, rules: &Rules) -> Tree {
     let Choice { newest, class, .. } = choose(&found, rules);
     found.newest = newest;
     if class >= choose(given, rules).class { found } else { given.clone() }

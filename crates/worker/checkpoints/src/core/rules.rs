@@ -2,8 +2,8 @@
 
 use globset::{GlobBuilder, GlobMatcher};
 use raftgrid_proto::v1::CheckpointSpec;
+use raftgrid_trees::paths;
 
-use super::paths;
 use crate::limits::QUIET_MS;
 
 /// A marker or pattern that isn't a valid glob.

@@ -7,12 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_base::mutant;
+use raftgrid_trees::{Tree, paths};
 
 use super::incomplete::{Incomplete, Verdict};
 use super::listing::Listings;
-use super::manifest::Manifest;
+use super::names;
 use super::partition::File;
-use super::{names, paths};
 
 #[derive(Default)]
 pub(super) struct Teams {
@@ -26,7 +26,7 @@ pub(super) struct Teams {
 type Writers = BTreeMap<u32, BTreeSet<String>>;
 
 impl Teams {
-    pub(super) fn new(given: &Manifest, listings: &Listings) -> Self {
+    pub(super) fn new(given: &Tree, listings: &Listings) -> Self {
         let mut families = BTreeMap::<String, Writers>::new();
         let mut repeated = BTreeSet::new();
         for (rank, listing) in listings {

@@ -3,14 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_proto::v1::CheckpointSpec;
+use raftgrid_trees::{Digest, Entry, Kind, Piece, Tree, paths};
 
 use super::choice::choose;
 use super::coordinator::{Action, Coordinator};
-use super::listing::{Content, Entry, Kind, Seen, Signs, Written};
-use super::manifest::{Chunk, Manifest, Stored};
+use super::listing::{Content, Seen, Signs, Written};
 use super::messages::{Answer, End, Program, Report, Start, Upload, Uploaded};
+use super::names;
 use super::rules::Rules;
-use super::{names, paths};
+
+mod shares;
 
 const NS_PER_S: i64 = 1_000_000_000;
 
@@ -22,17 +24,17 @@ struct Gang {
     lost: BTreeSet<u32>,
     now_s: i64,
     /// The newest snapshot.
-    stored: Manifest,
+    stored: Tree,
     /// All actions except commits.
     said: Vec<Action>,
 }
 
 impl Gang {
     fn new() -> Self {
-        Self::start(CheckpointSpec::new(), Manifest::default(), 0)
+        Self::start(CheckpointSpec::new(), Tree::default(), 0)
     }
 
-    fn start(spec: CheckpointSpec, stored: Manifest, now_s: i64) -> Self {
+    fn start(spec: CheckpointSpec, stored: Tree, now_s: i64) -> Self {
         let rules = Rules::new(&spec, 2, Some(2)).expect("valid globs");
         let coordinator = Coordinator::new(rules, stored.clone(), stored.newest.is_some(), 1);
         let start = |rank: u32| Start { storage: rank.to_string(), ..Start::default() };
@@ -134,8 +136,8 @@ impl Gang {
         for action in self.coordinator.step(now_ms, &self.lost) {
             match action {
                 Action::Commit(commit) => {
-                    let bytes = commit.manifest.to_bytes();
-                    self.stored = Manifest::parse(&bytes).expect("a valid manifest");
+                    assert_eq!(commit.tree.check(), Ok(()));
+                    self.stored = commit.tree.clone();
                     self.coordinator.committed(commit);
                 }
                 Action::Discard => {}
@@ -156,8 +158,10 @@ impl Gang {
             let Some(Written { entry, born, .. }) = listing.written.get(&wanted.path) else {
                 continue;
             };
-            let chunks = vec![Chunk { artifact_id: *born, sha256: String::new() }];
-            files.insert(wanted.path.clone(), Uploaded { entry: entry.clone(), chunks });
+            let bytes = entry.file_bytes().unwrap_or_default() as u32;
+            let digest = Digest::of(&born.to_le_bytes());
+            let pieces = vec![Piece { chunk: *born, offset: 0, bytes, digest }];
+            files.insert(wanted.path.clone(), Uploaded { entry: entry.clone(), pieces });
         }
         report.answer = Some(Answer { serial: order.serial, listing, upload: Upload::Done(files) });
     }
@@ -303,7 +307,7 @@ fn the_clock_of_another_member_means_nothing() {
 #[test]
 fn a_job_pauses_if_one_rank_is_always_a_save_ahead() {
     let spec = CheckpointSpec { marker: "DONE".into(), ..Default::default() };
-    let mut gang = Gang::start(spec, Manifest::default(), 0);
+    let mut gang = Gang::start(spec, Tree::default(), 0);
     gang.write(1, "last", "shard_1.bin");
     for _ in 0..12 {
         gang.write(0, "last", "shard_0.bin DONE");
@@ -401,7 +405,7 @@ fn a_report_that_was_out_of_date_commits_nothing() {
     gang.answer(0);
     gang.answer(1);
     gang.step();
-    assert_eq!(gang.stored, Manifest::default());
+    assert_eq!(gang.stored, Tree::default());
     gang.settle();
     assert!(gang.stored.entries.contains_key("step-5/__1_0.distcp"));
 }
@@ -474,7 +478,7 @@ fn logs_and_settings_neither_cause_nor_delay_a_snapshot() {
     gang.write(0, "", "config.json hparams.yaml runs/Jan03/events.out.tfevents.1");
     gang.be_quiet();
     gang.settle();
-    assert_eq!(gang.stored, Manifest::default());
+    assert_eq!(gang.stored, Tree::default());
     gang.write(0, "", "model.pt");
     gang.be_quiet();
     gang.write(0, "", "train.log");
@@ -552,7 +556,7 @@ fn a_folder_that_the_program_does_not_create_gives_a_warning() {
 fn a_job_can_name_a_marker_and_a_pattern() {
     let spec =
         CheckpointSpec { marker: "done.*".into(), pattern: "step-*".into(), ..Default::default() };
-    let mut gang = Gang::start(spec, Manifest::default(), 0);
+    let mut gang = Gang::start(spec, Tree::default(), 0);
     gang.write(0, "run-1/step-5", "model.pt");
     gang.write(0, "run-1/export-5", "model.pt done.log");
     gang.be_quiet();
@@ -631,29 +635,13 @@ fn a_lost_member_ends_a_snapshot_only_if_it_has_not_done_its_part() {
 #[test]
 fn no_program_starts_before_all_members_are_ready_at_the_same_path() {
     let rules = Rules::new(&CheckpointSpec::new(), 2, None).expect("no globs");
-    let mut coordinator = Coordinator::new(rules, Manifest::default(), false, 1);
+    let mut coordinator = Coordinator::new(rules, Tree::default(), false, 1);
     coordinator.receive(0, &Report::default());
     assert_eq!(coordinator.step(0, &BTreeSet::new()), []);
     let start = Start { root: "/other".into(), ..Start::default() };
     coordinator.receive(1, &Report { start, ..Report::default() });
     assert!(matches!(coordinator.step(0, &BTreeSet::new())[..], [Action::Refuse(_)]));
     assert_eq!(coordinator.plan(), None);
-}
-
-#[test]
-fn no_path_of_a_manifest_leads_out_of_its_folder() {
-    let parses = |entries: &[(&str, Kind)]| {
-        let stored = |(path, kind): &(&str, Kind)| {
-            let entry = Entry { kind: kind.clone(), mode: 0, modified_ns: 0, changed_ns: 0 };
-            ((*path).to_owned(), Stored::new(entry, 0, 0))
-        };
-        let entries = [("", Kind::Folder)].iter().chain(entries).map(stored).collect();
-        Manifest::parse(&Manifest { entries, ..Manifest::default() }.to_bytes()).is_ok()
-    };
-    assert!(parses(&[("a", Kind::Folder), ("a/b", Kind::Folder)]));
-    assert!(!parses(&[("a", Kind::Link { target: "/etc".into() }), ("a/b", Kind::Folder)]));
-    assert!(!parses(&[("", Kind::Link { target: "/etc".into() })]));
-    assert!(!parses(&[("..", Kind::Folder)]) && !parses(&[("/etc", Kind::Folder)]));
 }
 
 #[test]

@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use raftgrid_trees::{Entry, Kind, paths};
+
 use super::disk::{Disk, Event};
 use super::history::{History, Past};
-use super::listing::{Content, Entries, Entry, Kind, Listing, Seen, Signs, Stamp, Written};
-use super::manifest::Manifest;
+use super::listing::{Content, Entries, Listing, Seen, Signs, Stamp, Written};
+use super::names;
 use super::rules::Rules;
-use super::{names, paths};
+use super::share::Share;
 use crate::limits::{BACKLOG_BYTES, DELETED_MAX, RESUME_MS};
 
 mod copies;
@@ -50,15 +52,21 @@ pub(super) struct Tracker {
     has_saved: bool,
     /// When the program first read a restored file.
     first_read_ms: Option<u64>,
+    /// The folders in which it lacks restored files of other members.
+    partial: BTreeSet<String>,
+    /// Until this time, a look lists nothing new unless the folder changes.
+    settled_until_ms: u64,
 }
 
 impl Tracker {
-    /// Call it before the program starts. `given` is this member's view of the restored snapshot.
-    pub(super) fn start(disk: &dyn Disk, given: &Manifest, rules: &Rules) -> io::Result<Self> {
+    /// Call it before the program starts. `share` is what this member has restored.
+    pub(super) fn start(disk: &dyn Disk, share: &Share, rules: &Rules) -> io::Result<Self> {
+        let given = &share.tree;
         let quiet_ms = rules.quiet_ms;
         let at_start = disk.scan()?;
         let mut tracker = Self { quiet_ms, present: at_start.clone(), ..Self::default() };
-        tracker.history.witness(given.newest_stamp());
+        tracker.history.witness(share.newest_stamp);
+        tracker.partial.clone_from(&share.partial);
         let stored_as = |path: &str, entry: &Entry| {
             given.entries.get(path).filter(|stored| is_restored(entry, &stored.entry))
         };
@@ -90,7 +98,47 @@ impl Tracker {
     pub(super) fn first_look(&mut self, disk: &mut dyn Disk) -> io::Result<&Listing> {
         self.look(disk, Moment { now_ms: 0, can_be_quiet: false }, &BTreeSet::new())?;
         self.history.has_gap |= disk.events().contains(&Event::Gap);
+        self.expect_changes();
         Ok(&self.listing)
+    }
+
+    /// Forgets all reads so far, because they weren't the program's.
+    pub(super) fn forget_reads(&mut self, disk: &mut dyn Disk) {
+        let mut events = disk.events();
+        events.retain(|event| !matches!(event, Event::Read(_)));
+        self.follow(events, 0);
+        self.first_read_ms = None;
+    }
+
+    /// Makes the next look scan the folder.
+    pub(super) fn expect_changes(&mut self) {
+        self.settled_until_ms = 0;
+    }
+
+    /// Whether a look would list nothing new. If so, this call stands for that look.
+    pub(super) fn is_idle(&mut self, disk: &mut dyn Disk, now_ms: u64) -> bool {
+        self.follow(disk.events(), now_ms);
+        if disk.may_have_changed() {
+            self.expect_changes();
+        }
+        let is_idle = now_ms < self.settled_until_ms;
+        if is_idle {
+            self.seen_before.clone_from(&self.seen);
+        }
+        is_idle
+    }
+
+    /// Returns when the next file will be quiet, or 0 if one is open.
+    fn next_due_ms(&self) -> u64 {
+        let due_ms = |(path, written): (&String, &Written)| {
+            let signs = &written.signs;
+            let is_file = written.entry.file_bytes().is_some();
+            let is_waiting = is_file && signs.quiet_at.is_none() && !signs.is_inherited;
+            let tracked = self.tracked.get(path).filter(|_| is_waiting);
+            let quiet_ms = tracked.map(|it| it.since_ms.saturating_add(self.quiet_ms));
+            if signs.is_open { Some(0) } else { quiet_ms }
+        };
+        self.listing.written.iter().filter_map(due_ms).min().unwrap_or(u64::MAX)
     }
 
     pub(super) fn present(&self) -> &Entries {
@@ -114,12 +162,7 @@ impl Tracker {
     }
 
     /// Whether a file of a checkpoint has changed since the last look, or was open then.
-    pub(super) fn is_being_written(
-        &mut self,
-        disk: &mut dyn Disk,
-        now_ms: u64,
-    ) -> io::Result<bool> {
-        self.follow(disk.events(), now_ms);
+    pub(super) fn is_being_written(&self, disk: &dyn Disk) -> io::Result<bool> {
         let is_busy = |(path, entry): (&String, &Entry)| {
             let was_open = self.listing.written.get(path).is_some_and(|it| it.signs.is_open);
             (was_open || self.present.get(path) != Some(entry)) && !names::is_side_file(path)
@@ -161,6 +204,7 @@ impl Tracker {
         self.forget_old_deletions();
         self.forget_reads_of_copies();
         self.listing.shapes.clone_from(&self.history.shapes);
+        self.settled_until_ms = if unsettled.is_empty() { self.next_due_ms() } else { 0 };
         Ok(&self.listing)
     }
 
@@ -187,8 +231,14 @@ impl Tracker {
                     }
                     changed.extend([from, to]);
                 }
-                Event::Gap => self.history.has_gap = true,
+                Event::Gap => {
+                    self.history.has_gap = true;
+                    self.expect_changes();
+                }
             }
+        }
+        if !changed.is_empty() {
+            self.expect_changes();
         }
         changed
     }
@@ -205,6 +255,7 @@ impl Tracker {
         if self.has_saved || now_ms - first_ms >= RESUME_MS {
             let stamp = self.stamp();
             self.listing.late_reads.insert(path, stamp);
+            self.expect_changes();
         }
     }
 
@@ -325,6 +376,7 @@ impl Tracker {
             signs.is_repeated = *first_ns != entry.changed_ns;
         }
         signs.is_inherited = is_inherited;
+        signs.is_partial = origin.as_ref().is_some_and(|it| self.partial.contains(&it.path));
         Written { entry: entry.clone(), signs, at: 0, born, writes, origin }
     }
 
@@ -361,7 +413,8 @@ impl Tracker {
         // The content of a folder comes first.
         let removed = all.into_iter().rev().filter(|(path, entry)| disk.remove(path, entry));
         let removed = BTreeSet::from_iter(removed.map(|(path, _)| path.clone()));
-        self.present.retain(|path, _| !removed.contains(path));
+        removed.iter().for_each(|path| drop(self.present.remove(path)));
+        self.expect_changes();
         // These deletions aren't the program's, so they must not reach other members.
         let mut events = disk.events();
         events.retain(|it| !matches!(it, Event::Removed { path, .. } if removed.contains(path)));

@@ -3,18 +3,20 @@
 //! A file that the newest snapshot already has proves nothing. So if a program overwrites a
 //! checkpoint, it must replace the marker and the file of every rank.
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
 use raftgrid_base::mutant;
+use raftgrid_trees::paths;
 
 use super::format::{self, Format};
 use super::incomplete::{Incomplete, Verdict};
 use super::listing::Content;
+use super::names;
 use super::partition::{File, Place, Save};
 use super::rules::Rules;
 use super::teams::Teams;
 use super::version::{Source, Version};
-use super::{names, paths};
 use crate::limits::BACKDATED_NS;
 
 pub(super) struct Judge<'a> {
@@ -114,12 +116,13 @@ impl<'a> Judge<'a> {
             marker.entry().changed_ns.saturating_sub(marker.entry().modified_ns) > BACKDATED_NS
         };
         let mut is_proven = !markers.iter().any(is_backdated);
+        let beside_marker = OnceCell::new();
         let written = self.new_files().filter(|(_, version)| version.source != Source::Snapshot);
         for file in written.filter(|(path, _)| is_covered(path)) {
             let own = markers.iter().filter(|marker| marker.writer() == file.1.writer());
             is_proven &= match own.max_by_key(|marker| marker.entry().changed_ns) {
                 Some(marker) => is_before_on_one_disk(file, marker)?,
-                None => self.is_before_on_another_disk(file, markers)?,
+                None => self.is_before_on_another_disk(file, markers, &beside_marker)?,
             };
         }
         if is_proven { Ok(()) } else { self.check_quiet() }
@@ -131,19 +134,18 @@ impl<'a> Judge<'a> {
         &self,
         (path, version): File<'_>,
         markers: &[&Version],
+        beside_marker: &OnceCell<BTreeSet<String>>,
     ) -> Result<bool, Incomplete> {
         let Some((writes, marker)) = version.writes.zip(markers.first()) else {
             return Ok(names::is_in_step(path));
         };
-        let family = names::family(path);
-        let is_sibling = |(other, beside): File<'_>| {
-            beside.writer() == marker.writer()
-                && beside.is_written()
-                && names::family(other) == family
-        };
+        let families = beside_marker.get_or_init(|| {
+            let beside = self.new_files().filter(|(_, it)| it.writer() == marker.writer());
+            beside.filter(|(_, it)| it.is_written()).map(|(path, _)| names::family(path)).collect()
+        });
         match marker.writes {
             None => Ok(names::is_in_step(path)),
-            Some(_) if writes == 1 || self.new_files().any(is_sibling) => Ok(true),
+            Some(_) if writes == 1 || families.contains(&names::family(path)) => Ok(true),
             Some(marks) if writes > marks && !mutant::on("folder_teams_ignored") => {
                 Err(Incomplete::Mixed(path.to_owned(), "its marker".to_owned()))
             }
@@ -240,9 +242,9 @@ impl<'a> Judge<'a> {
         if self.save.format != Format::Unknown {
             folders.extend(self.save.top());
         }
+        let new = BTreeSet::from_iter(self.new_files().map(|(path, _)| path));
         for folder in folders {
             let is_own_shard = |path: &str| is_shard(path) && paths::parent(path) == Some(folder);
-            let new = BTreeSet::from_iter(self.new_files().map(|(path, _)| path));
             let mut shards = self.save.data.iter().filter(|(path, _)| is_own_shard(path));
             if let Some((old, _)) = shards.find(|(path, _)| !new.contains(path)) {
                 return Err(Incomplete::Lacks((*old).to_owned()));

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::listing::{Entry, Origin, Signs, Written};
-use super::manifest::Stored;
+use raftgrid_trees::{Entry, Stored};
+
+use super::listing::{Origin, Signs, Written};
 
 /// Where the bytes of a version are.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,7 +19,7 @@ pub(super) enum Source {
 
 #[derive(Clone, Debug)]
 pub(super) struct Version {
-    /// It has chunks only if they are in a snapshot.
+    /// It has pieces only if they are in a snapshot.
     pub(super) stored: Stored,
     pub(super) source: Source,
     pub(super) signs: Signs,

@@ -5,12 +5,12 @@ use std::io::{self, BufReader, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use raftgrid_trees::files::open_regular;
+use raftgrid_trees::paths;
 use serde_json::Value;
 
-use super::chunks::open_regular;
 use super::pickles;
 use crate::core::listing::{Content, Signs};
-use crate::core::paths;
 use crate::limits::INSPECTED_BYTES_MAX;
 
 /// The signatures of a zip archive's first entry and last record (APPNOTE.TXT, 4.3.7 and 4.3.16).

@@ -4,14 +4,17 @@
 //! that it finds there by then count as written once.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::fs;
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use raftgrid_trees::paths;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 
@@ -25,8 +28,12 @@ const NAMES: WatchFlags = WatchFlags::CREATE
     .union(WatchFlags::MOVE)
     .union(WatchFlags::ONLYDIR)
     .union(WatchFlags::EXCL_UNLINK);
-const USES: WatchFlags =
-    WatchFlags::OPEN.union(WatchFlags::ACCESS).union(WatchFlags::MODIFY).union(WatchFlags::CLOSE);
+const USES: WatchFlags = WatchFlags::OPEN
+    .union(WatchFlags::ACCESS)
+    .union(WatchFlags::MODIFY)
+    .union(WatchFlags::ATTRIB)
+    .union(WatchFlags::CLOSE);
+const READS: ReadFlags = ReadFlags::OPEN.union(ReadFlags::ACCESS).union(ReadFlags::CLOSE_NOWRITE);
 
 pub(super) struct Journal(Arc<Mutex<Watcher>>);
 
@@ -40,9 +47,10 @@ pub(super) fn start(root: &Path) -> io::Result<Journal> {
         uses: BTreeMap::new(),
         departure: None,
         events: Vec::new(),
+        has_changed: true,
+        lacks_watch: false,
     };
-    let first = root.ancestors().skip(1).find(|above| above.is_dir()).unwrap_or(root);
-    watcher.watch_tree(first, &mut Vec::new());
+    watcher.watch_all();
     let journal = Journal(Arc::new(Mutex::new(watcher)));
     let weak = Arc::downgrade(&journal.0);
     std::thread::Builder::new().name("journal".to_owned()).spawn(move || {
@@ -68,6 +76,13 @@ impl Journal {
             watcher.note_use(location, ReadFlags::ACCESS);
         }
         std::mem::take(&mut watcher.events)
+    }
+
+    /// Returns whether the kernel has announced a change since the last call, or can't do so.
+    pub(super) fn take_change(&self) -> bool {
+        let mut watcher = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        watcher.catch_up();
+        std::mem::take(&mut watcher.has_changed) || watcher.lacks_watch
     }
 }
 
@@ -99,6 +114,10 @@ struct Watcher {
     /// The first half of a rename: its cookie, its path, and whether that is a folder.
     departure: Option<(u32, PathBuf, bool)>,
     events: Vec<Event>,
+    /// The kernel has announced something other than a read.
+    has_changed: bool,
+    /// The kernel has refused to watch a folder.
+    lacks_watch: bool,
 }
 
 impl Watcher {
@@ -109,7 +128,7 @@ impl Watcher {
         while all.len() < EVENTS_MAX
             && let Ok(event) = reader.next()
         {
-            let name = event.file_name().map(|it| it.to_string_lossy().into_owned());
+            let name = event.file_name().map(|it| OsStr::from_bytes(it.to_bytes()));
             let name = name.unwrap_or_default().into();
             all.push(Raw {
                 watch: event.wd(),
@@ -133,14 +152,20 @@ impl Watcher {
     fn handle(&mut self, raw: &Raw, waiting: &mut Vec<Raw>) {
         let flags = raw.flags;
         if flags.contains(ReadFlags::QUEUE_OVERFLOW) {
+            // The lost events may have announced new folders.
+            self.watch_all();
+            self.has_changed = true;
             return self.events.push(Event::Gap);
         }
         if flags.contains(ReadFlags::IGNORED) {
+            self.has_changed = true;
             return drop(self.folders.remove(&raw.watch));
         }
         let Some(location) = self.folders.get(&raw.watch).map(|it| it.join(&raw.name)) else {
             return;
         };
+        let is_ours = location.starts_with(&self.root) || self.root.starts_with(&location);
+        self.has_changed |= is_ours && !flags.intersects(READS);
         let is_folder = flags.contains(ReadFlags::ISDIR);
         if flags.contains(ReadFlags::MOVED_TO) {
             let from = self.departure.take_if(|(cookie, _, _)| *cookie == raw.cookie);
@@ -190,9 +215,11 @@ impl Watcher {
     /// A rename without a second half has left the watched folders.
     fn end_departure(&mut self) {
         let Some((_, from, is_folder)) = self.departure.take() else { return };
-        for (watch, _) in self.folders.extract_if(.., |_, folder| folder.starts_with(&from)) {
-            // It fails if the folder is deleted already.
-            let _ = inotify::remove_watch(&*self.queue, watch);
+        if is_folder {
+            for (watch, _) in self.folders.extract_if(.., |_, folder| folder.starts_with(&from)) {
+                // It fails if the folder is deleted already.
+                let _ = inotify::remove_watch(&*self.queue, watch);
+            }
         }
         self.push(&from, |path| Event::Removed { path, is_folder });
     }
@@ -233,6 +260,9 @@ impl Watcher {
     fn adopt(&mut self, folder: &Path, written_at: &Path, waiting: &mut Vec<Raw>) {
         let mut found = Vec::new();
         self.watch_tree(folder, &mut found);
+        if found.is_empty() {
+            return;
+        }
         waiting.splice(..0, self.read().into_iter().rev());
         let is_birth = |raw: &&Raw| raw.flags.intersects(ReadFlags::CREATE | ReadFlags::MOVED_TO);
         let location = |raw: &Raw| Some(self.folders.get(&raw.watch)?.join(&raw.name));
@@ -243,6 +273,12 @@ impl Watcher {
             self.push(&written_at.join(rest), Event::Written);
             self.uses.insert(file, Use::Found);
         }
+    }
+
+    fn watch_all(&mut self) {
+        let first = self.root.ancestors().skip(1).find(|above| above.is_dir());
+        let first = first.unwrap_or(&self.root).to_owned();
+        self.watch_tree(&first, &mut Vec::new());
     }
 
     /// Watches the folders that lead to the root, and those in it. Adds the files of those that had
@@ -282,13 +318,14 @@ impl Watcher {
             Err(rustix::io::Errno::NOENT | rustix::io::Errno::NOTDIR) => None,
             Err(_) => {
                 self.events.push(Event::Gap);
+                self.lacks_watch = true;
                 None
             }
         }
     }
 
     fn path_of(&self, location: &Path) -> Option<String> {
-        Some(location.strip_prefix(&self.root).ok()?.to_str()?.to_owned())
+        location.strip_prefix(&self.root).ok().map(paths::of_os)
     }
 
     fn push(&mut self, location: &Path, event: impl FnOnce(String) -> Event) {

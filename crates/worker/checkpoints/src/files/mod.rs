@@ -3,7 +3,7 @@
 //! These functions follow the links that a program may put into a path. So a worker calls them with
 //! the rights of the task's user.
 
-pub mod chunks;
+pub mod capture;
 mod content;
 mod journal;
 pub mod local_disk;

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use super::scan::locate;
+use raftgrid_trees::paths;
 
 /// A link in `/proc/PID/fd` has this permission if its descriptor can write (proc_pid_fd(5)).
 const OWNER_WRITES: u32 = 0o200;
@@ -23,11 +23,11 @@ fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 
 fn written_path(root: &Path, descriptor: &Path) -> Option<String> {
     let target = fs::read_link(descriptor).ok()?;
-    let path = target.strip_prefix(root).ok()?.to_str()?;
+    let path = paths::of_os(target.strip_prefix(root).ok()?);
     let writes = fs::symlink_metadata(descriptor).ok()?.mode() & OWNER_WRITES != 0;
     // A process with other mounts may have another file at this path.
     let opened = fs::metadata(descriptor).ok()?;
-    let ours = fs::symlink_metadata(locate(root, path)).ok()?;
+    let ours = fs::symlink_metadata(paths::locate(root, &path)).ok()?;
     let is_same_file = (opened.dev(), opened.ino()) == (ours.dev(), ours.ino());
-    (writes && is_same_file).then(|| path.to_owned())
+    (writes && is_same_file).then_some(path)
 }

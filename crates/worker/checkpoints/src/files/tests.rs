@@ -2,25 +2,25 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, Write};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use raftgrid_proto::v1::CheckpointSpec;
+use raftgrid_trees::{Digest, Piece, Stored, Tree, paths};
 use tempfile::TempDir;
 
-use super::chunks::sha256;
-use super::local_disk::LocalDisk;
+use super::local_disk::{LocalDisk, is_local};
 use super::open_files::open_for_writing;
-use super::restore::Restore;
-use super::scan::{locate, scan};
+use super::restore::{Restore, missing};
+use super::scan::scan;
+use crate::core::known::KnownFiles;
 use crate::core::listing::{Content, Listing};
-use crate::core::manifest::{Chunk, Manifest, Stored};
 use crate::core::member::{Member, Moment};
 use crate::core::messages::{Program, Start};
 use crate::core::record::Record;
 use crate::core::restore::Storage;
 use crate::core::rules::Rules;
+use crate::core::share::Share;
 
 const QUIET_MS: u64 = 10;
 /// A first entry, and a last record without a comment.
@@ -34,44 +34,42 @@ fn folder(files: &[&str]) -> (TempDir, PathBuf) {
 }
 
 fn write(root: &Path, path: &str, bytes: &[u8]) {
-    let location = locate(root, path);
+    let location = paths::locate(root, path);
     fs::create_dir_all(location.parent().expect("it has one")).expect("writable");
     fs::write(location, bytes).expect("writable");
 }
 
-/// Returns a manifest of the folder, and the bytes of its chunks by their ids.
-fn snapshot(root: &Path) -> (Manifest, Vec<Vec<u8>>) {
-    let mut manifest = Manifest { root: root.display().to_string(), ..Manifest::default() };
+/// Returns a tree of the folder, and the bytes of its chunks by their ids.
+fn snapshot(root: &Path) -> (Tree, Vec<Vec<u8>>) {
+    let mut tree = Tree { root: root.display().to_string(), ..Tree::default() };
     let mut store = Vec::new();
     for (path, entry) in scan(root).expect("readable") {
-        let mut chunks = Vec::new();
-        if entry.file_bytes().is_some() {
-            let bytes = fs::read(locate(root, &path)).expect("readable");
-            chunks.push(Chunk { artifact_id: store.len() as u64, sha256: sha256(&bytes) });
+        let mut pieces = Vec::new();
+        if entry.file_bytes() > Some(0) {
+            let bytes = fs::read(paths::locate(root, &path)).expect("readable");
+            let (chunk, digest) = (store.len() as u64, Digest::of(&bytes));
+            pieces.push(Piece { chunk, offset: 0, bytes: bytes.len() as u32, digest });
             store.push(bytes);
         }
-        manifest.entries.insert(path, Stored { chunks, ..Stored::new(entry, 0, 1) });
+        tree.entries.insert(path, Stored { pieces, ..Stored::new(entry, 0, 1) });
     }
-    (manifest, store)
+    (tree, store)
 }
 
-/// Returns how many chunks it has downloaded.
-fn restore(root: &Path, stored: &(Manifest, Vec<Vec<u8>>)) -> usize {
+/// Returns how many files it has fetched.
+fn restore(root: &Path, stored: &(Tree, Vec<Vec<u8>>)) -> usize {
     restore_on(Storage::Private, root, stored)
 }
 
-fn restore_on(
-    storage: Storage<'_>,
-    root: &Path,
-    (manifest, store): &(Manifest, Vec<Vec<u8>>),
-) -> usize {
-    let mut downloads = 0;
-    let download = |chunk: &Chunk, file: &mut File| -> io::Result<()> {
-        downloads += 1;
-        file.write_all(&store[chunk.artifact_id as usize])
-    };
-    Restore { root, manifest, storage }.run(download).expect("writable");
-    downloads
+fn restore_on(storage: Storage<'_>, root: &Path, (tree, store): &(Tree, Vec<Vec<u8>>)) -> usize {
+    let restore = Restore { root, tree, storage };
+    let steps = restore.prepare().expect("writable");
+    for (path, stored) in missing(&steps) {
+        let pieces = stored.pieces.iter().map(|piece| store[piece.chunk as usize].as_slice());
+        write(root, path, &Vec::from_iter(pieces).concat());
+    }
+    restore.finish(&steps).expect("writable");
+    missing(&steps).count()
 }
 
 fn rules() -> Rules {
@@ -87,9 +85,10 @@ fn files(root: &Path) -> Vec<String> {
 struct Tracker(Member, LocalDisk);
 
 impl Tracker {
-    fn start(root: &Path, given: &Manifest) -> Self {
+    fn start(root: &Path, given: &Tree) -> Self {
         let mut disk = LocalDisk::watched(root.to_owned()).expect("Linux has inotify");
-        let member = Member::start(&mut disk, 0, given, Start::default(), &rules());
+        let member =
+            Member::start(&mut disk, 0, &Share::whole(given, 0), Start::default(), &rules());
         Self(member.expect("readable"), disk)
     }
 }
@@ -109,10 +108,10 @@ fn a_restore_keeps_times_and_links_and_downloads_only_what_is_wrong() {
     write(&root, "step-1/a", b"step-1/x");
     write(&root, "step-3/torn", b"");
     assert_eq!(restore(&root, &stored), 1);
-    let without_ctime = |manifest: &Manifest| {
+    let without_ctime = |tree: &Tree| {
         let describe =
-            |it: &Stored| (it.entry.kind.clone(), it.entry.modified_ns, it.chunks.clone());
-        Vec::from_iter(manifest.entries.iter().map(|(path, it)| (path.clone(), describe(it))))
+            |it: &Stored| (it.entry.kind.clone(), it.entry.modified_ns, it.pieces.clone());
+        Vec::from_iter(tree.entries.iter().map(|(path, it)| (path.clone(), describe(it))))
     };
     assert_eq!(without_ctime(&snapshot(&root).0), without_ctime(&stored.0));
 
@@ -148,7 +147,7 @@ fn a_listing_has_only_changes_and_remembers_deleted_folders() {
 #[test]
 fn a_file_is_quiet_only_while_its_program_runs() {
     let (_outer, root) = folder(&[]);
-    let mut tracker = Tracker::start(&root, &Manifest::default());
+    let mut tracker = Tracker::start(&root, &Tree::default());
     write(&root, "a", b"");
     let moments = [(0, true), (QUIET_MS - 1, true), (QUIET_MS, false), (QUIET_MS, true)];
     let quiet = moments.map(|(now_ms, runs)| {
@@ -160,7 +159,7 @@ fn a_file_is_quiet_only_while_its_program_runs() {
 #[test]
 fn an_archive_without_its_end_is_torn() {
     let (_outer, root) = folder(&[]);
-    let mut tracker = Tracker::start(&root, &Manifest::default());
+    let mut tracker = Tracker::start(&root, &Tree::default());
     let files: [(&str, &[u8], Content); 5] = [
         ("whole.pt", ZIP, Content::Whole),
         ("torn.pt", &ZIP[..ZIP.len() - 1], Content::Torn),
@@ -178,7 +177,7 @@ fn an_archive_without_its_end_is_torn() {
 fn writes_are_counted_also_between_two_looks_and_in_a_folder_that_is_renamed() {
     let (_outer, root) = folder(&[]);
     fs::create_dir_all(&root).expect("writable");
-    let mut tracker = Tracker::start(&root, &Manifest::default());
+    let mut tracker = Tracker::start(&root, &Tree::default());
     for step in ["step-1", "step-2"] {
         write(&root, "tmp/shard", b"x");
         fs::rename(root.join("tmp"), root.join(step)).expect("writable");
@@ -199,7 +198,7 @@ fn writes_are_counted_also_between_two_looks_and_in_a_folder_that_is_renamed() {
 #[test]
 fn a_copy_of_a_folder_has_its_times_and_its_bytes() {
     let (_outer, root) = folder(&[]);
-    let mut tracker = Tracker::start(&root, &Manifest::default());
+    let mut tracker = Tracker::start(&root, &Tree::default());
     for (path, bytes) in [("last/a", b"1"), ("best/a", b"1"), ("other/a", b"2")] {
         write(&root, path, bytes);
         let file = File::options().write(true).open(root.join(path)).expect("writable");
@@ -217,7 +216,7 @@ fn a_copy_of_a_folder_has_its_times_and_its_bytes() {
 #[test]
 fn settings_are_read_from_the_pickle_of_torch_save() {
     let (_outer, root) = folder(&[]);
-    let mut tracker = Tracker::start(&root, &Manifest::default());
+    let mut tracker = Tracker::start(&root, &Tree::default());
     let loads = b"X\x16\0\0\0load_best_model_at_endq\x07\x88";
     write(&root, "a/training_args.bin", loads);
     write(
@@ -297,4 +296,56 @@ fn to_overwrite_a_checkpoint_or_to_read_a_log_is_not_to_resume() {
     assert!(!has_resumed());
     let _mapped = File::open(root.join("second.pt")).expect("readable");
     assert!(has_resumed());
+}
+
+#[test]
+fn a_read_before_the_program_starts_is_not_to_resume() {
+    let (_outer, root) = folder(&["last.pt"]);
+    let mut tracker = Tracker::start(&root, &snapshot(&root).0);
+    fs::read(root.join("last.pt")).expect("readable");
+    tracker.0.forget_reads(&mut tracker.1);
+    look(&mut tracker, 0, true);
+    assert!(!tracker.0.report().has_resumed);
+}
+
+#[test]
+fn a_folder_is_scanned_only_after_a_change_or_when_a_file_becomes_quiet() {
+    let (_outer, root) = folder(&["a"]);
+    let mut tracker = Tracker::start(&root, &Tree::default());
+    let mut scans = |now_ms| {
+        look(&mut tracker, now_ms, true);
+        !tracker.0.is_idle()
+    };
+    let always = !is_local(&root);
+    assert_eq!([0, 1].map(&mut scans), [true, always]);
+    fs::read(root.join("a")).expect("readable");
+    assert_eq!(scans(2), always);
+    File::open(root.join("a")).and_then(|it| it.set_modified(std::time::UNIX_EPOCH)).expect("ours");
+    assert_eq!([3, 4, 3 + QUIET_MS, 4 + QUIET_MS].map(&mut scans), [true, always, true, always]);
+}
+
+#[test]
+fn a_broken_restore_keeps_a_file_of_the_right_size_unless_it_has_another_link() {
+    let (outer, root) = folder(&["alone", "linked"]);
+    let (tree, _) = snapshot(&root);
+    write(&root, "alone", b"al...");
+    write(&root, "linked", b"li....");
+    fs::hard_link(root.join("linked"), outer.path().join("of a person")).expect("writable");
+    let steps = Restore { root: &root, tree: &tree, storage: Storage::Private }.prepare();
+    assert_eq!(missing(&steps.expect("writable")).count(), 2);
+    assert_eq!(files(&root), ["alone"]);
+}
+
+#[test]
+fn a_known_file_is_not_read_until_it_changes() {
+    let (_outer, origin) = folder(&["a", "b"]);
+    let (tree, _) = snapshot(&origin);
+    // Only a restore that reads these files would find them wrong.
+    let (_other, root) = folder(&[]);
+    ["a", "b"].iter().for_each(|path| write(&root, path, b"?"));
+    let known = KnownFiles::after_restore(&tree, &scan(&root).expect("readable"));
+    File::open(root.join("b")).and_then(|it| it.set_modified(std::time::UNIX_EPOCH)).expect("ours");
+    let steps =
+        Restore { root: &root, tree: &tree, storage: Storage::Private }.prepare_with(&known);
+    assert!(missing(&steps.expect("writable")).map(|(path, _)| path).eq(["b"]));
 }

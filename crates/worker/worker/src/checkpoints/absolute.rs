@@ -10,21 +10,19 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
 use raftgrid_checkpoints::core::listing::Entries;
-use raftgrid_checkpoints::core::manifest::Manifest;
 use raftgrid_checkpoints::core::record::Record;
 use raftgrid_checkpoints::core::restore::Storage;
 use raftgrid_checkpoints::core::rules::Rules;
-use raftgrid_checkpoints::files::chunks::open_regular;
 use raftgrid_checkpoints::files::local_disk::LocalDisk;
 use raftgrid_checkpoints::files::restore::Restore;
 use raftgrid_checkpoints::files::scan::scan;
+use raftgrid_trees::Tree;
+use raftgrid_trees::files::open_regular;
 
 use super::attempt::{CheckpointAttempt, refusal};
 use super::claim::{Claim, ClaimFile};
+use super::download::Download;
 use crate::process::task_data::{SetupError, os_error};
-
-/// Carries out a restore.
-pub(super) type Download<'a> = &'a dyn Fn(&Restore<'_>) -> Result<(), SetupError>;
 
 pub(super) struct AbsoluteFolder {
     root: PathBuf,
@@ -57,9 +55,9 @@ impl AbsoluteFolder {
     pub(super) fn restore(
         &mut self,
         attempt: CheckpointAttempt<'_>,
-        given: &Manifest,
+        given: &Tree,
         rules: &Rules,
-        download: Download<'_>,
+        download: &Download<'_>,
     ) -> Result<Claim, SetupError> {
         let unreadable = os_error("read the checkpoint folder");
         let file = self.lock(attempt)?;
@@ -78,14 +76,13 @@ impl AbsoluteFolder {
                 _ => Storage::Shared(&before, &claim.storage),
             };
             let wanted = || storage.wanted(&mut LocalDisk::idle(self.root.clone()), given, rules);
-            let manifest = attempt.as_user(wanted).map_err(&unreadable)?;
+            let tree = attempt.as_user(wanted).map_err(&unreadable)?;
             self.write_record(attempt, before.opened(&present))
                 .map_err(os_error("claim the checkpoint folder"))?;
-            if !(is_new && manifest.entries.is_empty()) {
-                download(&Restore { root: &self.root, manifest: &manifest, storage })?;
+            if !(is_new && tree.entries.is_empty()) {
+                download.run(&Restore { root: &self.root, tree: &tree, storage })?;
             }
-            claim =
-                Claim { epoch: attempt.lease.epoch, members: 0, newest: manifest.newest, ..claim };
+            claim = Claim { epoch: attempt.lease.epoch, members: 0, newest: tree.newest, ..claim };
         }
         claim.members += 1;
         file.write(&claim).map(|()| claim)

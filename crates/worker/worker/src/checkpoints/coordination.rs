@@ -3,22 +3,26 @@
 use std::collections::BTreeSet;
 
 use raftgrid_checkpoints::core::coordinator::{Action, Commit, Coordinator};
-use raftgrid_checkpoints::core::messages::{Plan, Report};
-use raftgrid_checkpoints::core::paths;
+use raftgrid_checkpoints::core::member::Member;
+use raftgrid_checkpoints::core::messages::Plan;
 use raftgrid_os::clock::boottime_ms;
 use raftgrid_proto::checkpoints::snapshots_name;
-use raftgrid_proto::limits::SNAPSHOT_CHUNKS_MAX;
 use raftgrid_proto::v1::{CheckpointUpdate_oneof_kind as Update, SnapshotCommit};
+use raftgrid_trees::{KnownPages, TransferError, paths};
 
 use super::attempt::CheckpointAttempt;
 use super::mailbox::Mailbox;
-use super::upload::ChunkStore;
+use super::upload::Uplink;
 use crate::control_plane::ControlPlaneError;
 
 pub(super) struct Coordination<'a> {
     attempt: CheckpointAttempt<'a>,
     coordinator: Coordinator,
-    store: ChunkStore,
+    uplink: Uplink,
+    /// Those of the last commit.
+    pages: KnownPages,
+    /// Of this member's report that the coordinator has.
+    own_revision: u64,
     notes: BTreeSet<String>,
     /// The warning that the cluster has.
     warning: Option<String>,
@@ -26,15 +30,13 @@ pub(super) struct Coordination<'a> {
 }
 
 impl<'a> Coordination<'a> {
-    pub(super) fn new(
-        attempt: CheckpointAttempt<'a>,
-        coordinator: Coordinator,
-        store: ChunkStore,
-    ) -> Self {
+    pub(super) fn new(attempt: CheckpointAttempt<'a>, coordinator: Coordinator) -> Self {
         Self {
             attempt,
             coordinator,
-            store,
+            uplink: Uplink::new(attempt),
+            pages: KnownPages::default(),
+            own_revision: 0,
             notes: BTreeSet::new(),
             warning: None,
             has_refused: false,
@@ -45,19 +47,21 @@ impl<'a> Coordination<'a> {
     pub(super) fn step(
         &mut self,
         mailbox: &mut Mailbox,
-        own: &Report,
+        own: &Member,
         lost: &BTreeSet<u32>,
-    ) -> Result<Option<Plan>, ControlPlaneError> {
+    ) -> Result<Option<&Plan>, ControlPlaneError> {
         if self.has_refused {
             return Err(ControlPlaneError::StaleLease("the task was refused".to_owned()));
         }
         mailbox.read_reports(|rank, report| self.coordinator.receive(rank, report))?;
-        self.coordinator.receive(0, own);
+        if std::mem::replace(&mut self.own_revision, own.revision()) != own.revision() {
+            self.coordinator.receive(0, own.report());
+        }
         for action in self.coordinator.step(boottime_ms(), lost) {
             self.act(action);
         }
-        let Some(plan) = self.coordinator.plan() else { return Ok(None) };
-        Ok(mailbox.send_plan(plan)?.then(|| plan.clone()))
+        let plan = self.coordinator.plan();
+        mailbox.send_plan(plan).map(|()| plan)
     }
 
     fn act(&mut self, action: Action) {
@@ -90,23 +94,23 @@ impl<'a> Coordination<'a> {
     }
 
     fn commit(&mut self, commit: &Commit) -> Result<(), ControlPlaneError> {
-        let Commit { ref manifest, has_new_checkpoint, is_final } = *commit;
-        let chunk_artifacts = Vec::from_iter(manifest.chunk_ids());
-        if chunk_artifacts.len() > SNAPSHOT_CHUNKS_MAX {
-            return Err(ControlPlaneError::Invalid(format!(
-                "the folder has more than {SNAPSHOT_CHUNKS_MAX} chunks; keep fewer checkpoints"
-            )));
-        }
+        let Commit { ref tree, has_new_checkpoint, is_final } = *commit;
+        // After a failure, the cluster may delete the new pages.
+        let mut pages = std::mem::take(&mut self.pages);
+        let control = self.attempt.control;
+        let pace =
+            |_: u64| if control.is_killed() { Err(TransferError::Cancelled) } else { Ok(()) };
         let commit = SnapshotCommit {
-            manifest_artifact: self.store.put(&manifest.to_bytes())?.artifact_id,
-            chunk_artifacts,
-            newest: manifest.newest.as_deref().map(paths::shown).unwrap_or_default().to_owned(),
+            manifest_artifact: self.uplink.writer(&pace).root(tree, &mut pages)?,
+            is_tree: true,
+            newest: tree.newest.as_deref().map(paths::shown).unwrap_or_default().to_owned(),
             has_new_checkpoint,
             is_final,
-            tree_bytes: manifest.total_bytes(),
+            tree_bytes: tree.total_bytes(),
             ..SnapshotCommit::default()
         };
         let status = self.attempt.update(Update::commit(commit))?.take_status();
+        self.pages = pages;
         if has_new_checkpoint {
             self.warning = None;
         }

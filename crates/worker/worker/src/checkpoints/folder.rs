@@ -3,23 +3,23 @@
 use std::path::{Path, PathBuf};
 
 use raftgrid_checkpoints::core::choice::{Choice, choose};
-use raftgrid_checkpoints::core::manifest::Manifest;
 use raftgrid_checkpoints::core::messages::Start;
-use raftgrid_checkpoints::core::paths;
 use raftgrid_checkpoints::core::restore::Storage;
 use raftgrid_checkpoints::core::rules::Rules;
-use raftgrid_checkpoints::files::chunks::sha256;
+use raftgrid_checkpoints::core::share::{Share, Shares};
 use raftgrid_checkpoints::files::restore::Restore;
-use raftgrid_checkpoints::files::scan::locate;
 use raftgrid_proto::checkpoints::{PLACEHOLDER, snapshots_name};
 use raftgrid_proto::exit_code;
 use raftgrid_proto::v1::CheckpointUpdate_oneof_kind as Update;
+use raftgrid_trees::{Tree, paths};
 
 use super::absolute::AbsoluteFolder;
 use super::attempt::{CheckpointAttempt, refusal};
+use super::download::{self, Download};
+use super::keys::sha256;
 use super::working_folder::{CopyCode, WorkingFolder};
-use crate::files::snapshots::SnapshotDownload;
 use crate::files::workspace::Workspace;
+use crate::peers::Gang;
 use crate::process::task_data::{SetupError, os_error};
 
 pub(crate) struct CheckpointFolder {
@@ -29,10 +29,14 @@ pub(crate) struct CheckpointFolder {
     pub(super) absolute: Option<AbsoluteFolder>,
     /// The real absolute path of the checkpoint folder.
     pub(super) root: PathBuf,
-    pub(super) owner: String,
+    owner: String,
     pub(super) rules: Rules,
     /// The snapshot of this attempt, or an empty one.
-    pub(super) given: Manifest,
+    pub(super) given: Tree,
+    /// This member's part of it.
+    pub(super) share: Share,
+    /// Serves the files of the snapshot with this id to the other members.
+    serving: Option<(Gang, u64)>,
     pub(super) start: Start,
 }
 
@@ -62,10 +66,19 @@ impl CheckpointFolder {
             None => working.locate(Path::new(&attempt.spec().path)),
         };
         let start = Start { root: common_root.display().to_string(), ..Start::default() };
-        let owner = status.owner.clone();
-        let given = Manifest::default();
-        let mut folder = Self { workspace, working, absolute, root, owner, rules, given, start };
-        let restored = folder.restore(attempt, begun.manifest_artifact);
+        let mut folder = Self {
+            workspace,
+            working,
+            absolute,
+            root,
+            owner: status.owner.clone(),
+            rules,
+            given: Tree::default(),
+            share: Share::default(),
+            serving: None,
+            start,
+        };
+        let restored = folder.restore(attempt, begun.manifest_artifact, status.failures > 0);
         restored.map_err(|error| folder.give_up_snapshot(attempt, begun.version, error))?;
         folder.announce(attempt, begun.version);
         Ok(folder)
@@ -77,7 +90,7 @@ impl CheckpointFolder {
 
     /// Returns the absolute path of the checkpoint to resume from, if there is one.
     pub(crate) fn checkpoint(&self) -> Option<String> {
-        self.start.newest.as_ref().map(|path| locate(&self.root, path).display().to_string())
+        self.start.newest.as_ref().map(|path| paths::locate(&self.root, path).display().to_string())
     }
 
     /// Returns the arguments that the program gets in addition to its own.
@@ -86,37 +99,49 @@ impl CheckpointFolder {
         args.iter().map(|arg| arg.replace(PLACEHOLDER, &checkpoint)).collect()
     }
 
+    /// Call it when all members have restored their folders.
+    pub(super) fn stop_serving(&mut self) {
+        self.serving.take().inspect(|(gang, snapshot)| gang.close(*snapshot));
+    }
+
     fn restore(
         &mut self,
         attempt: CheckpointAttempt<'_>,
         artifact_id: u64,
+        has_failed: bool,
     ) -> Result<(), SetupError> {
-        let control_plane = attempt.control_plane();
-        let CheckpointAttempt { control, user, .. } = attempt;
-        let source = SnapshotDownload { control_plane: &*control_plane, control, user };
-        if artifact_id != 0 {
-            self.given = source.manifest(&artifact_id.to_string())?;
+        let snapshot = (artifact_id != 0).then(|| download::open(attempt, artifact_id));
+        let snapshot = snapshot.transpose()?;
+        if let Some(snapshot) = &snapshot {
+            self.given = snapshot.tree.clone();
             self.check_given(attempt)?;
         }
-        let own = self.given.of_member(attempt.rank());
-        let download = |restore: &Restore<'_>| {
-            if source.restore(restore, &|bytes| attempt.make_room(bytes))? {
-                let aside = restore.aside();
-                attempt.say(&format!("files that were in the way are now in {}", aside.display()));
-            }
-            Ok(())
-        };
+        let shares = Shares::new(&self.given, &self.rules, has_failed);
+        self.share = shares.of_member(attempt.rank());
+        let (own, common) = (&self.share.tree, shares.common());
         let has_files = self.absolute.is_none() && !own.entries.is_empty();
+        // Of the members that share an absolute folder, only one restores it. So those don't meet.
+        if has_files {
+            let CheckpointAttempt { shared, lease, task, .. } = attempt;
+            let gang = Gang::meet(&shared.table.shelves, &shared.control_plane, lease, task);
+            self.serving = gang.map(|gang| (gang, artifact_id));
+        }
+        let download = Download {
+            attempt,
+            snapshot: snapshot.as_ref(),
+            team: self.serving.as_ref().map(|(gang, _)| gang.team(&common)),
+            known_files: &self.working.known_files(),
+        };
         self.working.finish(attempt, has_files.then_some(&self.root))?;
         (self.start.storage, self.start.newest) = match &mut self.absolute {
             Some(absolute) => {
-                let claim = absolute.restore(attempt, &own, &self.rules, &download)?;
+                let claim = absolute.restore(attempt, own, &self.rules, &download)?;
                 (claim.storage, claim.newest)
             }
             None => (crate::random::random_token(), own.newest.clone()),
         };
         if has_files {
-            download(&Restore { root: &self.root, manifest: &own, storage: Storage::Private })?;
+            download.run(&Restore { root: &self.root, tree: own, storage: Storage::Private })?;
         }
         self.given.root.clone_from(&self.start.root);
         self.given.storage.clone_from(&self.start.storage);

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError};
-use parking_lot::Mutex;
 use raftgrid_checkpoints::core::coordinator::Coordinator;
 use raftgrid_checkpoints::core::member::{self, Duty, Moment};
 use raftgrid_checkpoints::core::messages::{End, Plan, Program, Upload, Wanted};
@@ -22,10 +21,13 @@ use super::attempt::CheckpointAttempt;
 use super::coordination::Coordination;
 use super::folder::CheckpointFolder;
 use super::mailbox::Mailbox;
-use super::upload::{ChunkStore, RunningUpload, Uploader};
+use super::upload::{RunningUpload, Uplink, Uploader, Uploads};
 use crate::control_plane::ControlPlaneError;
 use crate::executor::Input;
-use crate::limits::{CALL_TIMEOUT_MS, CHECKPOINT_PAUSE_FACTOR, CHECKPOINT_POLL_MS};
+use crate::limits::{
+    CALL_TIMEOUT_MS, CHECKPOINT_PAUSE_FACTOR, CHECKPOINT_POLL_MS, CHECKPOINT_RESCAN_FACTOR,
+    CHECKPOINT_RESCAN_MS,
+};
 use crate::process::task_data::{SetupError, os_error};
 
 const POLL: Duration = Duration::from_millis(CHECKPOINT_POLL_MS);
@@ -50,12 +52,14 @@ pub(crate) struct Member<'a> {
     /// The newest one. `None` until all members are ready.
     plan: Option<Plan>,
     upload: Option<RunningUpload>,
-    link: Arc<Mutex<()>>,
+    uploads: Arc<Uploads>,
     /// The clock of the listing that the record of an absolute folder has.
     recorded: Option<u64>,
     lost_ranks: BTreeSet<u32>,
     /// How long to wait before the next look.
     pause: Duration,
+    /// When it scans the folder even without an announced change.
+    rescan_ms: u64,
     last_error: String,
 }
 
@@ -63,16 +67,16 @@ impl<'a> Member<'a> {
     /// Returns when all members of the gang have restored their folders.
     pub(crate) fn join(
         attempt: CheckpointAttempt<'a>,
-        folder: CheckpointFolder,
+        mut folder: CheckpointFolder,
     ) -> Result<Self, SetupError> {
         let mut disk = attempt
             .as_user(|| LocalDisk::watched(folder.root.clone()))
             .map_err(os_error("watch the checkpoint folder (see fs.inotify.max_user_instances)"))?;
-        let own = folder.given.of_member(attempt.rank());
+        let share = std::mem::take(&mut folder.share);
         let start = folder.start.clone();
         let core = attempt
             .as_user(|| {
-                member::Member::start(&mut disk, attempt.rank(), &own, start, &folder.rules)
+                member::Member::start(&mut disk, attempt.rank(), &share, start, &folder.rules)
             })
             .map_err(os_error("read the checkpoint folder"))?;
         // It keeps its port free until the programs start.
@@ -83,7 +87,7 @@ impl<'a> Member<'a> {
             let must_resume = folder.start.newest.is_some();
             let coordinator =
                 Coordinator::new(folder.rules.clone(), folder.given.clone(), must_resume, port);
-            Coordination::new(attempt, coordinator, chunk_store(attempt, &folder))
+            Coordination::new(attempt, coordinator)
         });
         let mut member = Self {
             mailbox: Mailbox::new(attempt),
@@ -94,14 +98,17 @@ impl<'a> Member<'a> {
             coordination,
             plan: None,
             upload: None,
-            link: Arc::default(),
+            uploads: Arc::default(),
             recorded: None,
             lost_ranks: BTreeSet::new(),
             pause: POLL,
+            rescan_ms: 0,
             last_error: String::new(),
         };
         member.record();
         attempt.wait_for(POLL, || member.exchange().map(|()| member.plan.as_ref().map(drop)))?;
+        member.folder.stop_serving();
+        member.core.forget_reads(&mut member.disk);
         Ok(member)
     }
 
@@ -254,6 +261,9 @@ impl<'a> Member<'a> {
         self.pause = POLL;
         let Self { attempt, core, disk, .. } = self;
         let began_ms = boottime_ms();
+        if began_ms >= self.rescan_ms {
+            core.expect_changes();
+        }
         let progress = self.upload.as_ref().and_then(RunningUpload::progress);
         let is_busy = attempt.as_user(|| core.may_have_open_files(disk, began_ms, progress))?;
         let open = if is_busy { open_for_writing(&self.folder.root) } else { BTreeSet::new() };
@@ -263,6 +273,10 @@ impl<'a> Member<'a> {
         self.record();
         let took_ms = boottime_ms() - moment.now_ms;
         self.pause = POLL.max(Duration::from_millis(took_ms * CHECKPOINT_PAUSE_FACTOR));
+        if !self.core.is_idle() {
+            let rest_ms = (boottime_ms() - began_ms) * CHECKPOINT_RESCAN_FACTOR;
+            self.rescan_ms = boottime_ms() + rest_ms.max(CHECKPOINT_RESCAN_MS);
+        }
         Ok(())
     }
 
@@ -276,16 +290,14 @@ impl<'a> Member<'a> {
 
     /// Sends the report, and gets the plan.
     fn exchange(&mut self) -> Result<(), ControlPlaneError> {
-        let plan = match &mut self.coordination {
-            Some(coordination) => {
-                coordination.step(&mut self.mailbox, self.core.report(), &self.lost_ranks)?
-            }
-            None => {
-                self.mailbox.send_report(self.attempt.rank(), self.core.report())?;
-                self.mailbox.plan()?
-            }
+        let Some(coordination) = &mut self.coordination else {
+            self.mailbox.send_report(&self.core)?;
+            return self.mailbox.read_plan(&mut self.plan);
         };
-        self.plan = plan.or(self.plan.take());
+        let plan = coordination.step(&mut self.mailbox, &self.core, &self.lost_ranks)?;
+        if plan != self.plan.as_ref() {
+            self.plan = plan.cloned();
+        }
         Ok(())
     }
 
@@ -309,17 +321,13 @@ impl<'a> Member<'a> {
         let copied = wanted.iter().filter(|it| !it.is_growing);
         self.attempt.make_room(copied.map(|it| it.bytes).fold(0, u64::saturating_add));
         let uploader = Uploader {
-            store: chunk_store(self.attempt, &self.folder),
+            uplink: Uplink::new(self.attempt),
             root: self.folder.root.clone(),
             copies: self.folder.working.copies(),
             user: self.attempt.user.cloned(),
             wanted,
-            link: self.link.clone(),
+            uploads: self.uploads.clone(),
         };
         uploader.start()
     }
-}
-
-fn chunk_store(attempt: CheckpointAttempt<'_>, folder: &CheckpointFolder) -> ChunkStore {
-    ChunkStore { control_plane: attempt.control_plane(), owner: folder.owner.clone() }
 }

@@ -1,72 +1,100 @@
-//! Carries out one order on a thread of its own: copies the files, and uploads the copies. The
-//! program may overwrite or delete its files during the upload. Without room for copies, it uploads
-//! the files themselves, and fails if they change. So it does with large logs, which only grow.
+//! Carries out one order on a thread of its own: captures the files, and uploads them. The program
+//! may overwrite or delete its files during the upload.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
-use raftgrid_base::hex;
-use raftgrid_checkpoints::core::listing::Entry;
-use raftgrid_checkpoints::core::manifest::Chunk;
 use raftgrid_checkpoints::core::messages::{Upload, Uploaded, Wanted};
-use raftgrid_checkpoints::core::paths;
-use raftgrid_checkpoints::files::chunks::{copy, entry_of_file, open_regular, read_chunk, sha256};
-use raftgrid_checkpoints::files::scan::locate;
-use raftgrid_checkpoints::limits::{BACKLOG_BYTES, CHUNK_BYTES};
-use raftgrid_proto::checkpoints::{CHUNK_KIND, chunk_name};
-use raftgrid_proto::v1::ArtifactInfo;
-use tempfile::{TempDir, TempPath};
+use raftgrid_checkpoints::files::capture::{
+    Capture, CaptureError, Captured, Copying, is_large_log,
+};
+use raftgrid_proto::v1::{HoldPurpose, Holder};
+use raftgrid_trees::files::open_regular;
+use raftgrid_trees::{KnownPieces, Link, NewFile, Pace, Piece, Priority, TransferError, Writer};
 
-use crate::control_plane::{ControlPlane, ControlPlaneError};
+use super::attempt::CheckpointAttempt;
+use crate::control_plane::ControlPlane;
+use crate::executor::LeaseId;
 use crate::files::disk;
-use crate::limits::CHUNK_TRANSFERS;
 use crate::machine::task_user::{TaskUser, act_as};
-use crate::parallel;
+use crate::table::TaskTable;
 
-/// Stores chunks under the names of one checkpoint folder.
-#[derive(Clone)]
-pub(super) struct ChunkStore {
-    pub(super) control_plane: Arc<dyn ControlPlane>,
-    pub(super) owner: String,
+#[derive(Debug, thiserror::Error)]
+enum UploadError {
+    #[error(transparent)]
+    Capture(#[from] CaptureError),
+    #[error("{0}, and {1} has no room for a copy")]
+    NoRoom(CaptureError, String),
+    #[error(transparent)]
+    Transfer(TransferError),
 }
 
-impl ChunkStore {
-    /// Sends the bytes only if the cluster doesn't have them.
-    pub(super) fn put(&self, bytes: &[u8]) -> Result<Chunk, ControlPlaneError> {
-        let sha256 = sha256(bytes);
-        let name = chunk_name(&self.owner, &sha256);
-        let is_same =
-            |info: &ArtifactInfo| info.kind == CHUNK_KIND && hex::encode(&info.digest) == sha256;
-        let id = match self.control_plane.stat_artifact(&name).ok().filter(is_same) {
-            Some(info) => info.artifact_id,
-            None => self.control_plane.put_chunk(&name, bytes)?,
-        };
-        let no_number = |_| ControlPlaneError::Internal(format!("`{id}` is no artifact id"));
-        Ok(Chunk { artifact_id: id.parse().map_err(no_number)?, sha256 })
+impl From<TransferError> for UploadError {
+    fn from(error: TransferError) -> Self {
+        let TransferError::File { path, cause } = error else { return Self::Transfer(error) };
+        let other = |cause| Self::Transfer(TransferError::File { path, cause });
+        cause.downcast().map_or_else(other, Self::Capture)
     }
 }
 
+/// An attempt's way to the cluster for its snapshots.
+#[derive(Clone)]
+pub(super) struct Uplink {
+    control_plane: Arc<dyn ControlPlane>,
+    table: Arc<TaskTable>,
+    lease: LeaseId,
+}
+
+impl Uplink {
+    pub(super) fn new(attempt: CheckpointAttempt<'_>) -> Self {
+        let table = attempt.shared.table.clone();
+        Self { control_plane: attempt.control_plane(), table, lease: attempt.lease.clone() }
+    }
+
+    pub(super) fn writer<'a>(&'a self, pace: &'a dyn Pace) -> Writer<'a> {
+        let store = self.control_plane.store();
+        let holder = Holder {
+            task_id: self.lease.task_id.clone(),
+            lease_epoch: self.lease.epoch,
+            purpose: HoldPurpose::HOLD_CHECKPOINTS,
+            ..Holder::default()
+        };
+        let priority = Priority::Checkpoints;
+        let link = Link { transfers: &self.table.transfers, store, priority, pace };
+        Writer { link, holder, is_private: false }
+    }
+}
+
+/// What the uploads of one attempt share.
+#[derive(Default)]
+pub(super) struct Uploads {
+    /// Held while chunks are sent. So a cancelled upload ends before the next one begins.
+    turn: Mutex<()>,
+    /// A file has changed while it was read in its place.
+    must_copy: AtomicBool,
+}
+
 pub(super) struct Uploader {
-    pub(super) store: ChunkStore,
+    pub(super) uplink: Uplink,
     pub(super) root: PathBuf,
     /// The folder for the copies.
     pub(super) copies: PathBuf,
     pub(super) user: Option<TaskUser>,
     pub(super) wanted: Vec<Wanted>,
-    /// Held while chunks are sent. So a cancelled upload ends before the next one begins.
-    pub(super) link: Arc<Mutex<()>>,
+    pub(super) uploads: Arc<Uploads>,
 }
 
 #[derive(Default)]
 struct Progress {
-    /// `None` while the files are being copied.
+    /// `None` while the files are being captured.
     upload: Mutex<Option<Upload>>,
     changed: Condvar,
+    is_cancelled: AtomicBool,
 }
 
 impl Progress {
@@ -76,30 +104,35 @@ impl Progress {
     }
 }
 
-/// Dropping it deletes its copies, and cancels the upload after the current chunks.
-pub(super) struct RunningUpload {
-    progress: Arc<Progress>,
-    _copies: Option<TempDir>,
+impl Pace for Progress {
+    fn proceed(&self, _bytes: u64) -> Result<(), TransferError> {
+        if self.is_cancelled.load(Ordering::Relaxed) {
+            Err(TransferError::Cancelled)
+        } else {
+            Ok(())
+        }
+    }
 }
+
+/// Dropping it cancels the upload, which then frees its copies.
+pub(super) struct RunningUpload(Arc<Progress>);
 
 impl RunningUpload {
-    /// Returns `None` until all files are copied.
+    /// Returns `None` until all files are captured.
     pub(super) fn progress(&self) -> Option<Upload> {
-        self.progress.upload.lock().clone()
+        self.0.upload.lock().clone()
     }
 
-    /// Returns when all files are copied, or after `timeout`.
+    /// Returns when all files are captured, or after `timeout`.
     pub(super) fn wait_for_copies(&self, timeout: Duration) {
-        let Progress { upload, changed } = &*self.progress;
-        changed.wait_while_for(&mut upload.lock(), |it| it.is_none(), timeout);
+        self.0.changed.wait_while_for(&mut self.0.upload.lock(), |it| it.is_none(), timeout);
     }
 }
 
-struct FileCopy<'a> {
-    wanted: &'a Wanted,
-    entry: Entry,
-    /// `None` if the file is read in its place.
-    file: Option<TempPath>,
+impl Drop for RunningUpload {
+    fn drop(&mut self) {
+        self.0.is_cancelled.store(true, Ordering::Relaxed);
+    }
 }
 
 impl Uploader {
@@ -107,106 +140,73 @@ impl Uploader {
         let progress = Arc::new(Progress::default());
         if self.wanted.is_empty() {
             progress.set(Upload::Done(BTreeMap::new()));
-            return RunningUpload { progress, _copies: None };
+            return RunningUpload(progress);
         }
-        // On a full disk, it goes on without copies.
-        let copies = TempDir::new_in(&self.copies).ok();
-        let folder = copies.as_ref().map(|copies| copies.path().to_owned());
         let shared = progress.clone();
         let started = std::thread::Builder::new().name("checkpoint".to_owned()).spawn(move || {
-            let result = self.run(folder.as_deref(), &shared);
+            let result = self.run(&shared);
             shared.set(result.map_or_else(|error| Upload::Failed(error.to_string()), Upload::Done));
         });
         if let Err(error) = started {
             progress.set(Upload::Failed(format!("failed to start a thread: {error}")));
         }
-        RunningUpload { progress, _copies: copies }
+        RunningUpload(progress)
     }
 
-    fn run(
-        &self,
-        folder: Option<&Path>,
-        progress: &Arc<Progress>,
-    ) -> io::Result<BTreeMap<String, Uploaded>> {
-        let copies = self.copy_all(folder)?;
-        progress.set(Upload::Running);
-        let _link = self.link.lock();
-        let mut pieces = Vec::new();
-        for (number, copy) in copies.iter().enumerate() {
-            let count = copy.entry.file_bytes().unwrap_or_default().div_ceil(CHUNK_BYTES);
-            pieces.extend((0..count).map(|index| (number, index)));
-        }
-        let chunks = parallel::try_map(&pieces, CHUNK_TRANSFERS, |(number, index)| {
-            if Arc::strong_count(progress) == 1 {
-                return Err(io::Error::other("the upload was cancelled"));
-            }
-            match self.read(&copies[*number], *index) {
-                Ok(bytes) => self.store.put(&bytes).map(Some).map_err(io::Error::other),
-                Err(error) if copies[*number].wanted.is_required => Err(error),
-                Err(_) => Ok(None),
-            }
-        })?;
-        let mut chunks_of_files = vec![Vec::new(); copies.len()];
-        for ((number, _), chunk) in pieces.into_iter().zip(chunks) {
-            chunks_of_files[number].push(chunk);
-        }
-        let whole = |(copy, chunks): (FileCopy<'_>, Vec<Option<Chunk>>)| {
-            let chunks = chunks.into_iter().collect::<Option<_>>()?;
-            Some((copy.wanted.path.clone(), Uploaded { entry: copy.entry, chunks }))
-        };
-        Ok(copies.into_iter().zip(chunks_of_files).filter_map(whole).collect())
-    }
-
-    fn read(&self, copy: &FileCopy<'_>, index: u64) -> io::Result<Vec<u8>> {
-        let total_bytes = copy.entry.file_bytes().unwrap_or_default();
-        if let Some(file) = &copy.file {
-            return read_chunk(&File::open(file)?, index, total_bytes);
-        }
-        let source = self.open(&copy.wanted.path)?;
-        let bytes = read_chunk(&source, index, total_bytes)?;
-        if !copy.wanted.is_growing && entry_of_file(&source)? != copy.entry {
-            return Err(io::Error::other(format!(
-                "{} has changed during its upload, and {} has no room for a copy",
-                paths::shown(&copy.wanted.path),
-                self.copies.display()
-            )));
-        }
-        Ok(bytes)
-    }
-
-    fn open(&self, path: &str) -> io::Result<File> {
-        act_as(self.user.as_ref(), || open_regular(&locate(&self.root, path)))
-    }
-
-    fn copy_all(&self, folder: Option<&Path>) -> io::Result<Vec<FileCopy<'_>>> {
-        let is_large_log = |wanted: &Wanted| wanted.is_growing && wanted.bytes > BACKLOG_BYTES;
-        let sizes = self.wanted.iter().filter(|it| !is_large_log(it)).map(|wanted| wanted.bytes);
-        // A full disk would break the program's own next save.
-        let folder = folder.filter(|it| disk::fits(it, sizes.fold(0, u64::saturating_add)));
-        let mut copies = Vec::new();
+    fn run(&self, progress: &Progress) -> Result<BTreeMap<String, Uploaded>, UploadError> {
+        let open = |location: &Path| act_as(self.user.as_ref(), || open_regular(location));
+        let copying = self.copying();
+        let mut capture = Capture::new(&self.root, &self.copies, &open, copying);
         for wanted in &self.wanted {
-            match self.copy_one(wanted, folder.filter(|_| !is_large_log(wanted))) {
-                Ok(copy) => copies.push(copy),
-                Err(_) if !wanted.is_required => {}
-                Err(error) => {
-                    let path = paths::shown(&wanted.path);
-                    return Err(io::Error::other(format!("failed to copy {path}: {error}")));
-                }
-            }
+            progress.proceed(0)?;
+            capture.add(wanted).or_else(|it| if wanted.is_required { Err(it) } else { Ok(()) })?;
         }
-        Ok(copies)
+        progress.set(Upload::Running);
+        let _turn = self.uploads.turn.lock();
+        self.send(&capture, progress).map_err(|error| match error {
+            UploadError::Capture(error) if copying == Copying::None => {
+                UploadError::NoRoom(error, self.copies.display().to_string())
+            }
+            other => other,
+        })
     }
 
-    fn copy_one<'a>(&self, wanted: &'a Wanted, folder: Option<&Path>) -> io::Result<FileCopy<'a>> {
-        let source = self.open(&wanted.path)?;
-        let Some(folder) = folder else {
-            return Ok(FileCopy { wanted, entry: entry_of_file(&source)?, file: None });
-        };
-        let (mut target, file) = tempfile::NamedTempFile::new_in(folder)?.into_parts();
-        let (entry, is_unchanged) = copy(&source, &mut target)?;
-        if !is_unchanged && !wanted.is_growing {
-            return Err(io::Error::other("it has changed"));
+    /// An open file keeps its space after its deletion, so it needs as much room as a copy.
+    fn copying(&self) -> Copying {
+        let sizes = self.wanted.iter().filter(|it| !is_large_log(it)).map(|wanted| wanted.bytes);
+        match disk::fits(&self.copies, sizes.fold(0, u64::saturating_add)) {
+            false => Copying::None,
+            true if self.uploads.must_copy.load(Ordering::Relaxed) => Copying::All,
+            true => Copying::Needed,
         }
-        Ok(FileCopy { wanted, entry, file: Some(file) })
+    }
+
+    fn send(
+        &self,
+        capture: &Capture<'_>,
+        progress: &Progress,
+    ) -> Result<BTreeMap<String, Uploaded>, UploadError> {
+        let files = capture.files().iter().map(|Captured { wanted, entry, .. }| NewFile {
+            path: &wanted.path,
+            bytes: entry.file_bytes().unwrap_or_default(),
+            is_optional: !wanted.is_required,
+        });
+        let read = |index: usize, offset: u64, buffer: &mut [u8]| {
+            capture.read(index, offset, buffer).map_err(|error| {
+                let has_changed = matches!(error, CaptureError::Changed(_));
+                self.uploads.must_copy.fetch_or(has_changed, Ordering::Relaxed);
+                io::Error::other(error)
+            })
+        };
+        // Only the first member knows which pieces the cluster still keeps.
+        let known = KnownPieces::default();
+        let all = self.uplink.writer(progress).files(&Vec::from_iter(files), &read, &known)?;
+        let uploaded = |(file, pieces): (&Captured, Option<Vec<Piece>>)| {
+            Some((
+                file.wanted.path.clone(),
+                Uploaded { entry: file.entry.clone(), pieces: pieces? },
+            ))
+        };
+        Ok(capture.files().iter().zip(all).filter_map(uploaded).collect())
     }
 }

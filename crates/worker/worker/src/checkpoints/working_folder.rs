@@ -19,6 +19,8 @@ const POLL: Duration = Duration::from_millis(20);
 const CODE: &str = "code";
 /// The working folder of the attempt before, while the new one is made.
 const OLD_CODE: &str = "old";
+/// Has the content of the files that the attempt before has restored.
+const KNOWN_FILES: &str = "restored";
 /// Has the copies that a member uploads.
 const COPIES: &str = "copies";
 
@@ -69,6 +71,10 @@ impl WorkingFolder {
         self.part(COPIES)
     }
 
+    pub(super) fn known_files(&self) -> PathBuf {
+        self.part(KNOWN_FILES)
+    }
+
     /// Returns where a relative path is for this member, and for the first one of a machine.
     pub(super) fn locate(&self, path: &Path) -> (PathBuf, PathBuf) {
         let plain = PathBuf::from_iter(path.components().filter(|it| *it != Component::CurDir));
@@ -97,7 +103,7 @@ fn claim_first_place(
     workspace: &Path,
     key: &str,
 ) -> Result<bool, SetupError> {
-    let mut mailbox = Mailbox::new(attempt);
+    let mailbox = Mailbox::new(attempt);
     if attempt.rank() > 0 {
         attempt.wait_for(POLL, || mailbox.first_place())?;
     }
@@ -110,7 +116,7 @@ fn claim_first_place(
     file.write(&claim)?;
     drop(file);
     if attempt.rank() == 0 {
-        attempt.wait_for(POLL, || Ok(mailbox.send_first_place()?.then_some(())))?;
+        attempt.wait_for(POLL, || mailbox.send_first_place().map(Some))?;
     }
     Ok(is_first)
 }

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftgrid_trees::{Entry, paths};
+
 use crate::core::disk::Disk;
 use crate::core::history::History;
-use crate::core::listing::{Entries, Entry};
-use crate::core::{names, paths};
+use crate::core::listing::Entries;
+use crate::core::names;
 
 /// What a copy keeps of a file.
 type Likeness<'a> = (&'a str, Option<u64>, i64);

@@ -1,0 +1,36 @@
+//! Remembers the content of restored files, so that the next restore needn't hash them.
+//!
+//! A file that this member has written needs no such note. The snapshot has its very entry.
+
+use std::collections::BTreeMap;
+
+use raftgrid_trees::{Digest, Entry, Stored, Tree};
+use serde::{Deserialize, Serialize};
+
+use super::listing::Entries;
+
+/// The entry that each file has on this disk, and the digests of its pieces.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct KnownFiles(BTreeMap<String, (Entry, Vec<Digest>)>);
+
+impl KnownFiles {
+    /// `present` is a folder that has just become equal to `restored`.
+    pub fn after_restore(restored: &Tree, present: &Entries) -> Self {
+        let on_disk = |(path, stored): (&String, &Stored)| {
+            let entry = present.get(path).filter(|it| it.file_bytes().is_some())?.clone();
+            let is_restored = entry.kind == stored.entry.kind && entry != stored.entry;
+            is_restored.then(|| (path.clone(), (entry, digests(stored).collect())))
+        };
+        Self(restored.entries.iter().filter_map(on_disk).collect())
+    }
+
+    /// Whether a file that has this entry is known to have the content of `wanted`.
+    pub fn has_content(&self, path: &str, entry: &Entry, wanted: &Stored) -> bool {
+        let Some((known, content)) = self.0.get(path) else { return false };
+        known == entry && digests(wanted).eq(content.iter().copied())
+    }
+}
+
+fn digests(stored: &Stored) -> impl Iterator<Item = Digest> {
+    stored.pieces.iter().map(|piece| piece.digest)
+}
