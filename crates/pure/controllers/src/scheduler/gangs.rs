@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_proto::v1::TaskRow;
 
+use super::places::Place;
 use super::shapes::{Rank, ShapeId, rank};
 
 #[derive(Debug, Default)]
@@ -14,6 +15,8 @@ struct Gang {
     ready: BTreeMap<u32, (u64, Rank, ShapeId)>,
     /// Members that hold a lease, are being assigned, or wait after a failure.
     busy: BTreeSet<u64>,
+    /// Where its members ran last, by task.
+    places: BTreeMap<u64, Place>,
     /// The task that represents the gang in the queue.
     unit: Option<u64>,
     /// Shapes that its members had so far.
@@ -39,6 +42,7 @@ impl Gangs {
         let gang = self.entry(job, min);
         gang.busy.remove(&task);
         gang.shapes.insert(shape);
+        gang.places.extend(Place::of(row).map(|place| (task, place)));
         gang.ready.insert(row.get_gang().index, (task, rank(row), shape));
     }
 
@@ -63,6 +67,7 @@ impl Gangs {
         let job = self.jobs.remove(&task)?;
         let gang = self.by_job.get_mut(&job)?;
         gang.busy.remove(&task);
+        gang.places.remove(&task);
         gang.ready.retain(|_, (other, ..)| *other != task);
         Some(job)
     }
@@ -72,6 +77,17 @@ impl Gangs {
         let ready =
             self.by_job.get(&job).map(|gang| gang.ready.values().map(|(task, ..)| *task).collect());
         ready.unwrap_or_default()
+    }
+
+    /// Returns the places of the gang's newest placement, ordered by rank. A member that it left
+    /// out has an older place, and that node may have had another rank since.
+    pub(super) fn places(&self, job: u64) -> Vec<Place> {
+        let all = || self.by_job.get(&job).into_iter().flat_map(|gang| gang.places.values());
+        let newest = all().map(|place| place.generation).max();
+        let mut places: Vec<Place> =
+            all().filter(|place| Some(place.generation) == newest).cloned().collect();
+        places.sort_by_key(|place| place.rank);
+        places
     }
 
     /// Returns (number of ready members, number of members that they wait for).

@@ -112,7 +112,7 @@ impl Host {
         *self.node.mut_allocated() = sum.resources();
     }
 
-    fn takes_work(&self) -> bool {
+    pub(super) fn takes_work(&self) -> bool {
         self.reachable
             && self.node.status == NodeStatus::HEALTHY
             && self.node.eligibility == Eligibility::ELIGIBLE

@@ -10,6 +10,7 @@
 //! | `hosts` | nodes ordered by load, and searches in that order |
 //! | `share` | queues: which one is next, and their quotas |
 //! | `gangs` | tasks that must be placed together |
+//! | `places` | the former nodes and ranks of a gang that starts again |
 //! | `spread` | spreading tasks over an attribute of nodes |
 //! | `preemption` | which running tasks must make room |
 //! | `explanation` | why a task waits |
@@ -21,6 +22,7 @@ mod choice;
 mod explanation;
 mod gangs;
 mod hosts;
+mod places;
 mod planner;
 mod preemption;
 mod reservations;

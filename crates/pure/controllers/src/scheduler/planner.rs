@@ -12,7 +12,8 @@
 //! and it ends when all shapes were tried. A task that cannot be placed therefore never blocks the
 //! others.
 //!
-//! **Gangs.** All members of a gang are placed together or not at all.
+//! **Gangs.** All members of a gang are placed together or not at all. A gang that starts again
+//! returns to its nodes, as far as they can take it.
 //!
 //! **Reservations.** If the first task of a sweep has waited too long for room, nodes are reserved
 //! for it. A gang gets its reservation immediately. Only one such reservation exists at a time, so
@@ -25,6 +26,7 @@ use raftgrid_proto::v1::{Node, Queue, TaskRow};
 
 use super::gangs::Gangs;
 use super::hosts::{HostId, Hosts, SearchResult, Undo, Usage};
+use super::places::in_rank_order;
 use super::reserved_nodes::Reservation;
 use super::shapes::{Rank, Shape, ShapeId, Shapes, rank};
 use super::share::{Queues, Share};
@@ -383,22 +385,23 @@ impl Planner {
         let (gang, min) = entry.gang.map_or((None, 1), |(job, min)| (Some(job), min as usize));
         let chosen = self.choose_for(shape, tasks.len(), gate);
         if chosen.len() < min {
-            chosen.into_iter().rev().for_each(|(_, undo)| self.hosts.undo(undo));
+            chosen.into_iter().rev().for_each(|choice| self.hosts.undo(choice.undo));
             self.blocked(now, shape, min, gate, plan);
             return Attempt::Blocked;
         }
         let not_admitted: Vec<u64> =
             tasks.iter().copied().filter(|task| !gate.admits(*task)).collect();
         if !not_admitted.is_empty() {
-            chosen.into_iter().rev().for_each(|(_, undo)| self.hosts.undo(undo));
+            chosen.into_iter().rev().for_each(|choice| self.hosts.undo(choice.undo));
             // The search may have passed the hosts that are released here, so it must start over.
             self.shapes.get_mut(shape).search = Default::default();
             not_admitted.iter().for_each(|task| self.remove(*task));
             plan.not_admitted.extend(not_admitted);
             return Attempt::NotAdmitted;
         }
+        let hosts = Vec::from_iter(chosen.iter().map(|choice| (choice.host, choice.former_rank)));
         let mut placed = Vec::with_capacity(chosen.len());
-        for (task, (host, _)) in tasks.iter().zip(chosen) {
+        for (task, host) in tasks.iter().zip(in_rank_order(&hosts)) {
             placed.push((*task, self.hosts.get(host).id.clone()));
         }
         self.commit(shape, gang, &placed);
@@ -445,25 +448,27 @@ impl Planner {
         Attempt::Placed(1)
     }
 
-    /// Chooses hosts for up to `limit` tasks of the shape and counts the tasks in.
-    fn choose_for(
-        &mut self,
-        shape: ShapeId,
-        limit: usize,
-        gate: &mut dyn Gate,
-    ) -> Vec<(HostId, Undo)> {
+    /// Chooses hosts for up to `limit` tasks of the shape and counts the tasks in. The former hosts
+    /// of a gang come first, so that no other member takes their room.
+    fn choose_for(&mut self, shape: ShapeId, limit: usize, gate: &mut dyn Gate) -> Vec<Choice> {
         let usage = Usage::task(&self.shapes.get(shape).demand);
         let mut chosen = Vec::new();
         let whole = self.shapes.get(shape).gang.map_or(1, |(_, min)| min as usize);
         let kept = (whole > 1).then(|| self.shapes.get(shape).search);
+        let gang = self.shapes.get(shape).gang;
+        let mut places =
+            gang.map(|(job, _)| self.gangs.places(job)).unwrap_or_default().into_iter();
         while chosen.len() < limit {
             let entry = self.shapes.get(shape);
             let queue = self.queues.known(&entry.queue);
             if queue.admits(&entry.demand, chosen.len() as u64 + 1).is_err() {
                 break;
             }
-            let Some(host) = self.choose(shape, gate) else { break };
-            chosen.push((host, self.hosts.take(host, usage)));
+            let former = places
+                .find_map(|place| Some((self.former_host(shape, &place, gate)?, Some(place.rank))));
+            let found = former.or_else(|| Some((self.choose(shape, gate)?, None)));
+            let Some((host, former_rank)) = found else { break };
+            chosen.push(Choice { host, former_rank, undo: self.hosts.take(host, usage) });
         }
         if let Some(kept) = kept.filter(|_| chosen.len() < whole && !chosen.is_empty()) {
             // The caller undoes these choices, so the search returns to where it began.
@@ -543,6 +548,13 @@ impl Planner {
             self.reserve(shape, min);
         }
     }
+}
+
+/// A host for a member of a gang.
+struct Choice {
+    host: HostId,
+    former_rank: Option<usize>,
+    undo: Undo,
 }
 
 enum Attempt {

@@ -1,5 +1,6 @@
 //! Tests the planner alone, with constructed nodes and tasks.
 
+mod places;
 mod preemption;
 mod shares;
 mod units;

@@ -1,0 +1,73 @@
+//! Gives a gang that starts again its former nodes, each with its former rank. A node keeps the
+//! files of its rank, so it restores less. Part of the planner.
+//!
+//! The state machine numbers the placed members in the order of their indexes, and the planner
+//! places the first members. So the position of a node in a placement is its rank.
+
+use raftgrid_proto::v1::{AttemptEnd, AttemptRecord, TaskRow};
+
+use super::hosts::HostId;
+use super::planner::{Gate, Planner};
+use super::reservations::fits;
+use super::shapes::ShapeId;
+
+/// Where a member of a gang ran last.
+#[derive(Clone, Debug)]
+pub(super) struct Place {
+    /// Number of that placement of the gang.
+    pub(super) generation: u64,
+    pub(super) rank: usize,
+    pub(super) node_id: String,
+}
+
+impl Place {
+    /// Returns `None` if the member has never run. A node that gave it back twice in a row is
+    /// probably broken, and gets no preference.
+    pub(super) fn of(row: &TaskRow) -> Option<Self> {
+        let place = row.get_task().gang_place.as_ref()?;
+        let node_id = &row.attempts.last()?.node_id;
+        let was_given_back = |attempt: &AttemptRecord| {
+            attempt.end == AttemptEnd::ATTEMPT_GIVEN_BACK && attempt.node_id == *node_id
+        };
+        let newest = row.get_attempts().last_chunk::<2>();
+        if newest.is_some_and(|attempts| attempts.iter().all(was_given_back)) {
+            return None;
+        }
+        let rank = place.rank as usize;
+        Some(Self { generation: place.generation, rank, node_id: node_id.clone() })
+    }
+}
+
+impl Planner {
+    /// Returns the host of the place, if it can take a task of the shape now.
+    pub(super) fn former_host(
+        &mut self,
+        shape: ShapeId,
+        place: &Place,
+        gate: &mut dyn Gate,
+    ) -> Option<HostId> {
+        self.probes += 1;
+        let host = self.hosts.find(&place.node_id)?;
+        let entry = self.hosts.get(host);
+        let task = &self.shapes.get(shape).task;
+        let can_take = entry.takes_work()
+            && fits(&self.reserved, self.requester(shape).as_ref(), host, task, &entry.node)
+            && gate.is_reachable(&place.node_id);
+        can_take.then_some(host)
+    }
+}
+
+/// Orders hosts by their new ranks. A host keeps its former rank, unless the gang has become too
+/// small for it. The other hosts fill the gaps in their order.
+pub(super) fn in_rank_order(chosen: &[(HostId, Option<usize>)]) -> Vec<HostId> {
+    let mut ranks = vec![None; chosen.len()];
+    let mut others = Vec::new();
+    for (host, former_rank) in chosen {
+        match former_rank.and_then(|rank| ranks.get_mut(rank)) {
+            Some(free @ None) => *free = Some(*host),
+            _ => others.push(*host),
+        }
+    }
+    let mut others = others.into_iter();
+    ranks.into_iter().filter_map(|kept| kept.or_else(|| others.next())).collect()
+}
