@@ -93,6 +93,7 @@ nav:
           - how-to/train-over-slow-links.md
           - how-to/train-across-sites.md
           - how-to/replay-a-step.md
+          - how-to/use-data-sets.md
           - how-to/use-images.md
           - how-to/use-secrets.md
       - Deploy:

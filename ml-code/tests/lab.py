@@ -147,10 +147,11 @@ class Lab:
             machine.join(self.line)
         return machines
 
-    def colleague(self, admin, name, role="submitter"):
+    def colleague(self, admin, name, role="submitter", group="shared"):
         """Returns the laptop of a new user."""
         laptop = self.machine(name)
-        admin.run("user", "add", name, "--role", role, "--out", laptop.home / "access.json")
+        rights = ["--role", role, "--group", group]
+        admin.run("user", "add", name, *rights, "--out", laptop.home / "access.json")
         laptop.run("login", "access.json")
         return laptop
 

@@ -29,6 +29,7 @@ const NOT_RUN: &[&str] = &[
     "gridctl up --restore ",
     // They need another machine, a bucket or GPUs.
     "aws ",
+    "gridctl artifact push s3://",
     "gridctl flower run my-app",
     "gridctl torchrun --nnodes 2 --nproc-per-node 8 ",
     "torchrun ",
@@ -78,6 +79,7 @@ macro_rules! scenarios {
 
 scenarios! {
     readme: "README.md",
+    data_sets: "docs/how-to/use-data-sets.md",
     deploy: "docs/how-to/deploy.md",
     deploy_by_hand: "docs/how-to/deploy-by-hand.md",
     goodput: "docs/how-to/raise-the-goodput.md",
@@ -444,6 +446,24 @@ fn job_files(session: &mut Session) {
         session.run("gridctl artifact get");
         assert!(session.sandbox.path(file).is_file(), "{file}");
     }
+    session.run("gridctl artifact get");
+    assert!(session.sandbox.path("out").is_dir());
+}
+
+fn data_sets(session: &mut Session) {
+    session.start_cluster(1, 1);
+    session.sandbox.write("job/count.py", "import sys; print(open(sys.argv[1]).read().upper())");
+    session.sandbox.write("text/train.txt", "a first sentence");
+    session.replace("count.py", "job/count.py");
+    assert!(session.run("gridctl task run").contains("A FIRST SENTENCE"));
+    session.run("gridctl artifact push");
+    assert!(session.run("gridctl task run").contains("A FIRST SENTENCE"));
+    assert!(session.run("gridctl artifact ls").contains("train.txt"));
+    session.run("gridctl artifact share text --with");
+    assert!(session.run("gridctl artifact share").contains("vision"));
+    session.run("gridctl artifact share text --without");
+    session.run("gridctl artifact get");
+    assert!(session.sandbox.path("copy/train.txt").is_file());
 }
 
 fn recover(session: &mut Session) {

@@ -39,8 +39,14 @@ pub(crate) fn bench() -> Bench {
 }
 
 pub(crate) fn bench_with(change: impl FnOnce(&mut WorkerConfig)) -> Bench {
-    let folder = tempfile::tempdir().expect("a folder");
-    let control_plane = control_plane();
+    bench_in(tempfile::tempdir().expect("a folder"), control_plane(), change)
+}
+
+fn bench_in(
+    folder: tempfile::TempDir,
+    control_plane: Arc<FakeControlPlane>,
+    change: impl FnOnce(&mut WorkerConfig),
+) -> Bench {
     let table = TaskTable::new();
     let (exits_in, exits) = unbounded();
     let dir = WorkerDir::take(folder.path(), &silent()).expect("free");
@@ -61,6 +67,12 @@ pub(crate) fn bench_with(change: impl FnOnce(&mut WorkerConfig)) -> Bench {
 }
 
 impl Bench {
+    /// Returns the next host in the same folder.
+    pub(crate) fn restart(self) -> Self {
+        drop(self.host);
+        bench_in(self.folder, self.control_plane, |_| ())
+    }
+
     pub(crate) fn launch(&mut self, task: Task) -> LeaseId {
         let lease = lease(&task);
         self.host.launch(&lease, task);

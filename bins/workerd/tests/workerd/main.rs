@@ -3,6 +3,7 @@
 mod bench;
 mod harness;
 mod hygiene;
+mod input_trees;
 mod metrics;
 mod process_host;
 mod tasks_own;

@@ -43,10 +43,8 @@ fn the_outputs_of_a_task_are_stored_also_if_it_fails() {
     let exit = bench.run(task);
     assert_eq!(exit.code, 3, "{exit:?}");
     let stored = bench.control_plane.change(|script| script.stored.clone());
-    assert_eq!(
-        stored.keys().cloned().collect::<Vec<_>>(),
-        [format!("{id}/outputs/loss"), format!("{id}/outputs/out.tar")]
-    );
+    assert_eq!(stored.keys().cloned().collect::<Vec<_>>(), [format!("{id}/outputs/loss")]);
+    assert_eq!(bench.control_plane.store.paths(&format!("{id}/outputs/out.tar")), ["", "loss"]);
     assert_eq!(stored[&format!("{id}/outputs/loss")], b"0.5\n");
     let log = &exit.log;
     assert!(

@@ -126,9 +126,7 @@ fn an_input_is_at_its_path_in_the_working_folder_and_in_no_output() {
     reader.mut_spec().set_outputs(vec!["data".to_owned()].into());
     let exit = bench.run(reader);
     assert!(exit.code == 0 && exit.log.starts_with("rowsrowsrowsrows"), "{exit:?}");
-    let stored = bench.control_plane.change(|script| Vec::from_iter(script.stored.clone()));
-    let [(name, tar)] = &stored[..] else { panic!("{stored:?}") };
-    assert!(name.ends_with("/data.tar") && !String::from_utf8_lossy(tar).contains("train.txt"));
+    assert_eq!(bench.control_plane.store.paths("task-1/outputs/data.tar"), ["", "text"]);
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! The inputs of a job's tasks. Each is an artifact, or a path on the machine that submits the job.
+//! The inputs of a job's tasks. Each is an artifact, a prefix of a bucket, or a path on the machine
+//! that submits the job.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -13,6 +14,11 @@ const PATHS_BYTES_MAX: usize = 1 << 20;
 /// Returns the path if the input is one: it begins with `/`, `./` or `../`.
 pub fn local_path(input: &str) -> Option<&Path> {
     ["/", "./", "../"].iter().any(|start| input.starts_with(start)).then(|| Path::new(input))
+}
+
+/// Whether the input is a prefix of a bucket: `s3://BUCKET/PREFIX`.
+pub fn is_in_bucket(input: &str) -> bool {
+    input.starts_with("s3://")
 }
 
 /// Replaces each input of each task for which `new` returns a value.

@@ -368,6 +368,7 @@ fn checkpoints(task: &keys::Task) -> Result<Option<CheckpointSpec>> {
         marker: task.checkpoint_marker.clone(),
         pattern: task.checkpoint_pattern.clone(),
         quiet_ms: task.checkpoint_quiet.0,
+        keep_every: task.checkpoint_keep_every,
         resizable: task.resizable,
         ..CheckpointSpec::default()
     };

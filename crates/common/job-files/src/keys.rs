@@ -82,6 +82,7 @@ pub(crate) struct Task {
     pub(crate) checkpoint_marker: String,
     pub(crate) checkpoint_pattern: String,
     pub(crate) checkpoint_quiet: Milliseconds,
+    pub(crate) checkpoint_keep_every: u32,
     pub(crate) resizable: bool,
     pub(crate) on_disconnect: String,
     pub(crate) depends_on: Vec<Dependency>,

@@ -5,6 +5,8 @@
 //! `controld` starts it and provides a [`Source`] of artifacts. docs/internals/decisions/0038 has
 //! the reasons for this design.
 //!
+//! `gridctl` reads data sets from a bucket with the same library, through [`BucketFolder`].
+//!
 //! Invariants:
 //! - An object `blobs/SHA256` has exactly the bytes with this digest, or it doesn't exist.
 //! - A pointer is written after its object.
@@ -12,6 +14,7 @@
 
 mod address;
 mod backlog;
+mod bucket_folder;
 mod copy;
 mod failure;
 mod io;
@@ -23,6 +26,7 @@ mod source;
 mod store;
 
 pub use address::{Address, AddressError, check_endpoint};
+pub use bucket_folder::{BucketError, BucketFolder, Object};
 pub use run::{Config, Mirror, StartError};
 pub use source::{Artifact, ArtifactStatus, Body, Source};
-pub use store::S3Settings;
+pub use store::{ENDPOINT_VARIABLES, S3Settings};

@@ -21,7 +21,7 @@ use object_store::{
 };
 use object_store::{ObjectStoreExt, PutPayload};
 
-use crate::address::Address;
+use crate::address::{Address, AddressError, check_endpoint};
 use crate::failure::{Failure, cause};
 use crate::io::Io;
 use crate::keys::Keys;
@@ -38,6 +38,23 @@ pub struct S3Settings {
     /// The endpoint may use http://. The caller has checked it with `check_endpoint`.
     pub plain: bool,
     pub credential: Option<Arc<AwsCredential>>,
+}
+
+/// The variables that name an S3-compatible store. The first one that is set counts.
+pub const ENDPOINT_VARIABLES: &[&str] =
+    &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
+
+impl S3Settings {
+    /// Returns the settings of a user's shell. `AWS_ALLOW_HTTP=true` allows http:// to other hosts
+    /// than the loopback.
+    pub fn from_variables(variable: &dyn Fn(&str) -> Option<String>) -> Result<Self, AddressError> {
+        let endpoint =
+            ENDPOINT_VARIABLES.iter().find_map(|name| variable(name).filter(|it| !it.is_empty()));
+        let is_insecure = variable("AWS_ALLOW_HTTP").is_some_and(|it| it == "true");
+        endpoint.iter().try_for_each(|url| check_endpoint(url, is_insecure))?;
+        let plain = endpoint.as_ref().is_some_and(|url| url.starts_with("http://"));
+        Ok(Self { endpoint, plain, ..Self::default() })
+    }
 }
 
 pub(crate) struct Store {
@@ -243,7 +260,7 @@ fn clear_directory(root: &std::path::Path, blobs: &Path) -> u64 {
     leftovers.filter(|entry| std::fs::remove_file(entry.path()).is_ok()).count() as u64
 }
 
-fn part_retries() -> RetryConfig {
+pub(crate) fn part_retries() -> RetryConfig {
     let backoff = BackoffConfig {
         init_backoff: Duration::from_millis(BACKOFF.first_ms),
         ..BackoffConfig::default()
@@ -253,7 +270,7 @@ fn part_retries() -> RetryConfig {
     RetryConfig { backoff, max_retries, retry_timeout: Duration::from_millis(PART_RETRY_MS) }
 }
 
-fn bucket_builder(bucket: &str, reach: &S3Settings) -> AmazonS3Builder {
+pub(crate) fn bucket_builder(bucket: &str, reach: &S3Settings) -> AmazonS3Builder {
     static PROVIDER: Once = Once::new();
     PROVIDER.call_once(|| {
         // Fails if a provider is already installed.

@@ -1,12 +1,9 @@
 //! Where this replica copies artifacts.
 
 use raftgrid_config::{SettingsError, origin};
-use raftgrid_mirror::{Address, S3Settings, check_endpoint};
+use raftgrid_mirror::{Address, ENDPOINT_VARIABLES, S3Settings, check_endpoint};
 
 use crate::settings::Settings;
-
-/// Environment variables for the URL of an S3 store, in order of precedence.
-const ENDPOINT_VARIABLES: &[&str] = &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MirrorTarget {

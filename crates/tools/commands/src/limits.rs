@@ -43,3 +43,12 @@ pub(crate) const LOGIN_ENDPOINTS_MAX: usize = 16;
 /// Time between SIGTERM and SIGKILL of a machine's process, as in its unit.
 pub(crate) const MACHINE_STOP_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const MACHINE_POLL_PAUSE: Duration = Duration::from_millis(50);
+/// A larger local input file is stored as a tree, so that a change sends only its part.
+pub(crate) const PLAIN_INPUT_BYTES_MAX: u64 = 16 << 20;
+/// The longest step of the times of files, and that of a file system with whole seconds.
+pub(crate) const FILE_TIME_STEP: Duration = Duration::from_millis(20);
+pub(crate) const COARSE_FILE_TIME_STEP: Duration = Duration::from_secs(2);
+/// `artifact describe` downloads a folder that is a tar file only up to this size.
+pub(crate) const DESCRIBED_TAR_BYTES_MAX: u64 = 256 << 20;
+/// It names so many files and folders at the top of a tree.
+pub(crate) const DESCRIBED_NAMES_MAX: usize = 50;

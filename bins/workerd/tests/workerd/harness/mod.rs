@@ -2,6 +2,8 @@
 //! workerd.
 #![allow(dead_code, reason = "each test binary uses its part")]
 
+mod memory_store;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -55,6 +57,7 @@ pub(crate) struct Script {
 pub(crate) struct FakeControlPlane {
     script: Mutex<Script>,
     changed: Condvar,
+    pub(crate) store: memory_store::MemoryStore,
 }
 
 impl FakeControlPlane {
@@ -197,7 +200,13 @@ impl ControlPlane for FakeControlPlane {
     fn secrets(&self, _: &LeaseId) -> Result<Vec<Label>, ControlPlaneError> {
         Ok(vec![Label { key: "KEY".to_owned(), value: SECRET.to_owned(), ..Label::default() }])
     }
+    fn store(&self) -> &dyn raftgrid_trees::Store {
+        &self.store
+    }
     fn stat_artifact(&self, artifact: &str) -> Result<ArtifactInfo, ControlPlaneError> {
+        if let Some(tree) = self.store.0.lock().trees.get(artifact) {
+            return Ok(tree.clone());
+        }
         let bytes = self.change(|script| script.artifact.clone());
         let total_bytes = bytes.len() as u64;
         let digest = Sha256::digest(&bytes).to_vec();

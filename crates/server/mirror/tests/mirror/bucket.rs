@@ -9,9 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::world::{Fake, Mood, World, value, wait_for};
+use object_store::ObjectStoreExt;
+use object_store::aws::AmazonS3Builder;
 use raftgrid_base::hex;
 use raftgrid_mirror::limits::PART_BYTES;
-use raftgrid_mirror::{Config, Mirror, S3Settings};
+use raftgrid_mirror::{BucketError, BucketFolder, Config, Mirror, S3Settings};
 use raftgrid_telemetry::{Registry, silent};
 use sha2::{Digest, Sha256};
 
@@ -114,20 +116,24 @@ fn start_mirror(world: &Arc<World>, server: &Server, secret: &str) -> (Mirror, R
     start_mirror_at(world, server.port, &server.key, secret)
 }
 
-fn start_mirror_at(world: &Arc<World>, port: u16, key: &str, secret: &str) -> (Mirror, Registry) {
+fn reach(port: u16, key: &str, secret: &str) -> S3Settings {
     let credential = object_store::aws::AwsCredential {
         key_id: key.to_owned(),
         secret_key: secret.to_owned(),
         token: None,
     };
+    S3Settings {
+        endpoint: Some(format!("http://127.0.0.1:{port}")),
+        region: None,
+        plain: true,
+        credential: Some(credential.into()),
+    }
+}
+
+fn start_mirror_at(world: &Arc<World>, port: u16, key: &str, secret: &str) -> (Mirror, Registry) {
     let config = Config {
         address: "s3://models/raft/grid".parse().expect("an address"),
-        reach: S3Settings {
-            endpoint: Some(format!("http://127.0.0.1:{port}")),
-            region: None,
-            plain: true,
-            credential: Some(credential.into()),
-        },
+        reach: reach(port, key, secret),
         cluster_id: "test-00ff".to_owned(),
         node: 1,
         bytes_per_second: 0,
@@ -239,4 +245,43 @@ fn an_upload_outlasts_a_short_outage_and_needs_no_bulk_delete() {
     let requests = requests.lock();
     let count = |part: &str| requests.iter().filter(|line| line.contains(part)).count();
     assert_eq!(["partNumber=1", "?delete", "DELETE "].map(count), [1, 0, 1], "{requests:#?}");
+}
+
+#[test]
+#[ignore = "needs the Python packages of `make test`"]
+fn a_prefix_is_read_as_a_folder_until_an_object_changes() {
+    let server = Server::start();
+    let reach = reach(server.port, &server.key, &server.secret);
+    let open = |prefix: &str| BucketFolder::open(&format!("s3://models/{prefix}"), &reach);
+    let folder = open("text/").expect("an address");
+    let bucket = AmazonS3Builder::new()
+        .with_bucket_name("models")
+        .with_endpoint(format!("http://127.0.0.1:{}", server.port))
+        .with_allow_http(true)
+        .with_access_key_id(&server.key)
+        .with_secret_access_key(&server.secret)
+        .build()
+        .expect("the settings are complete");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.expect("it starts");
+    let put = |key: &str, text: &'static str| {
+        runtime.block_on(bucket.put(&key.into(), text.into())).expect("the server runs");
+    };
+    assert_eq!(folder.list(9).err(), Some(BucketError::Empty));
+    for (key, text) in [("text/a/b", "first"), ("text/empty", ""), ("text2", "other")] {
+        put(key, text);
+    }
+    let objects = folder.list(9).expect("the server runs");
+    assert_eq!(Vec::from_iter(objects.keys()), ["a/b", "empty"]);
+    assert_eq!(folder.list(1).err(), Some(BucketError::TooMany(1)));
+    let only = open("text2").and_then(|object| object.list(9)).expect("it exists");
+    assert_eq!(only[""].bytes(), 5);
+    let mut buffer = [0; 3];
+    assert_eq!((folder.read(&objects["a/b"], 1, &mut buffer), &buffer), (Ok(()), b"irs"));
+
+    put("text/a/b", "later");
+    assert_eq!(folder.read(&objects["a/b"], 1, &mut buffer), Err(BucketError::Changed));
+    put("text/a", "a file");
+    assert_eq!(folder.list(9).err(), Some(BucketError::FileAndFolder("a".to_owned())));
+    assert!(matches!(open("text/../other"), Err(BucketError::Key(_))));
 }

@@ -5,20 +5,22 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use raftgrid_base::hex;
-use raftgrid_client::{ArtifactHead, Client, ClientError, Upload};
+use raftgrid_client::{ArtifactHead, Client, ClientError};
 use raftgrid_proto::checkpoints::{CHUNK_KIND, SNAPSHOT_KIND};
-use raftgrid_proto::v1::{
-    ArtifactInfo, ArtifactUsage, Job, ListArtifactsRequest, StatArtifactRequest,
-};
-use raftgrid_rpc::methods::{LIST_ARTIFACTS, STAT_ARTIFACT};
+use raftgrid_proto::outputs::FOLDER_SUFFIX;
+use raftgrid_proto::v1::{ArtifactInfo, ArtifactUsage, Job, ListArtifactsRequest};
+use raftgrid_rpc::methods::LIST_ARTIFACTS;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
 use raftgrid_terminal::output::{Progress, thousands};
+use raftgrid_trees::is_tree;
 use serde_json::{Value, json};
 use structopt::StructOpt;
 
+use super::data_set::FILE_KIND;
 use super::selection::Selection;
-use super::{local_file, snapshot};
+use super::transfer::stat;
+use super::{push, tree};
 use crate::context::Context;
 
 /// Artifacts of one call.
@@ -31,7 +33,7 @@ const OF_THE_CLUSTER: [&str; 9] =
 pub enum Artifact {
     /// Upload a file or folder; with a name, it becomes the next version of that name
     Push {
-        /// File to upload; a folder becomes a tar file, which tasks get as a folder
+        /// File, folder or s3://BUCKET/PREFIX; of a folder, only changed files are sent
         #[structopt(parse(from_os_str), value_name = "FILE")]
         file: PathBuf,
         /// Name; without one, the artifact has only an id
@@ -50,11 +52,23 @@ pub enum Artifact {
         #[structopt(flatten)]
         keep: Keep,
     },
+    /// Let other groups read all versions of a name; without flags, list these groups
+    Share {
+        /// Name of the versions
+        #[structopt(value_name = "NAME")]
+        name: String,
+        /// Group that may read them from now on; may be repeated
+        #[structopt(long, value_name = "GROUP", number_of_values = 1)]
+        with: Vec<String>,
+        /// Group that may no longer read them; may be repeated
+        #[structopt(long, value_name = "GROUP", number_of_values = 1)]
+        without: Vec<String>,
+    },
     /// Download an artifact
     Get {
         #[structopt(flatten)]
         artifact: Reference,
-        /// File to write; for checkpoints, a folder, which gets what it lacks
+        /// File to write, or a folder such as out/, which gets what it lacks
         #[structopt(parse(from_os_str), value_name = "FILE")]
         file: PathBuf,
         #[structopt(flatten)]
@@ -71,7 +85,7 @@ pub enum Artifact {
         /// List how many bytes each user and each replica stores
         #[structopt(long, conflicts_with_all = &["name", "all"])]
         usage: bool,
-        /// List the files in the checkpoints NAME or NAME@7
+        /// List the files in the folder or the checkpoints NAME or NAME@7
         #[structopt(long, requires = "name")]
         files: bool,
     },
@@ -117,6 +131,7 @@ impl Artifact {
                 Some(&artifact.artifact)
             }
             Self::Push { name, .. } | Self::Ls { name, .. } => name.as_deref(),
+            Self::Share { name, .. } => Some(name),
             Self::Rm { .. } | Self::Verify { .. } => None,
         }
     }
@@ -130,16 +145,22 @@ pub fn run(context: &Context, command: Artifact) -> Result<()> {
         Artifact::Tag { artifact, name, keep } => {
             tag(context, &client, &artifact.artifact, &name, keep.keep)
         }
+        Artifact::Share { name, with, without } => share(context, &client, &name, &with, &without),
         Artifact::Get { artifact: Reference { artifact }, file, selection } => {
-            match snapshot::find(&client, &artifact)? {
-                Some(id) => snapshot::get(context, &client, &id, &selection, &file),
-                None if selection.is_all() => get(context, &client, &artifact, &file),
-                None => Err(no_snapshot(&artifact)),
+            match stat(&client, &artifact)?.filter(is_tree) {
+                Some(info) if writes_files(&info, &file, &selection) => {
+                    tree::get(context, &client, &info, &selection, &file)
+                }
+                _ if selection.is_all() => get(context, &client, &artifact, &file),
+                Some(_) => {
+                    Err(Failure::usage("a tar file gets all files", "a folder such as out/"))
+                }
+                None => Err(no_folder(&artifact)),
             }
         }
         Artifact::Ls { files: true, name: Some(name), .. } => {
-            let id = snapshot::find(&client, &name)?.ok_or_else(|| no_snapshot(&name))?;
-            snapshot::list_files(context, &client, &id)
+            let info = stat(&client, &name)?.filter(is_tree).ok_or_else(|| no_folder(&name))?;
+            tree::list_files(context, &client, &info)
         }
         Artifact::Ls { usage: true, .. } => usage(context, &client),
         Artifact::Ls { name, all, .. } => ls(context, &client, name.as_deref(), all),
@@ -153,9 +174,41 @@ pub fn run(context: &Context, command: Artifact) -> Result<()> {
     }
 }
 
-fn no_snapshot(artifact: &str) -> Failure {
-    let cause = format!("{artifact} names no checkpoints, so it has no files to choose from");
+/// Whether `get` writes the files of a tree. Otherwise it writes one stream, such as a tar file.
+fn writes_files(info: &ArtifactInfo, target: &Path, selection: &Selection) -> bool {
+    let ends_with = |end: &str| target.as_os_str().as_encoded_bytes().ends_with(end.as_bytes());
+    if target.is_dir() || ends_with("/") || info.kind == SNAPSHOT_KIND {
+        return true;
+    }
+    let wants_some = !selection.is_all() && !ends_with(FOLDER_SUFFIX);
+    !is_special(target) && (wants_some || info.kind == FILE_KIND)
+}
+
+/// /dev/stdout may lead to a plain file, which must not be replaced either.
+fn is_special(file: &Path) -> bool {
+    file.starts_with("/dev") || fs::metadata(file).is_ok_and(|metadata| !metadata.is_file())
+}
+
+fn no_folder(artifact: &str) -> Failure {
+    let cause = format!("{artifact} names no folder, so it has no files to choose from");
     Failure::new(cause, "gridctl artifact ls")
+}
+
+fn share(
+    context: &Context,
+    client: &Client,
+    name: &str,
+    with: &[String],
+    without: &[String],
+) -> Result<()> {
+    if let Some(group) = with.iter().find(|group| without.contains(group)) {
+        return Err(Failure::usage(format!("--with and --without both name {group}"), "only one"));
+    }
+    let groups = client.share_artifact(name, with, without)?;
+    let readers = if groups.is_empty() { "no other group".to_owned() } else { groups.join(", ") };
+    let json = json!({"name": name, "groups": groups});
+    context.output.done(format!("{name} is shared with {readers}"), &json);
+    Ok(())
 }
 
 fn ls(context: &Context, client: &Client, name: Option<&str>, all: bool) -> Result<()> {
@@ -170,7 +223,7 @@ fn ls(context: &Context, client: &Client, name: Option<&str>, all: bool) -> Resu
     }
     for info in artifacts.iter_mut().filter(|info| info.kind == SNAPSHOT_KIND) {
         // One damaged snapshot must not hide the list.
-        info.tree_bytes = snapshot::folder_bytes(client, info).unwrap_or_default();
+        info.tree_bytes = tree::folder_bytes(client, info).unwrap_or_default();
     }
     let json = Value::Array(artifacts.iter().map(info_json).collect());
     let mut hidden = 0;
@@ -234,15 +287,9 @@ fn delete(context: &Context, client: &Client, artifact: &str, all: bool) -> Resu
 }
 
 fn describe(context: &Context, client: &Client, artifact: &str) -> Result<()> {
-    let request = StatArtifactRequest { artifact: artifact.to_owned(), ..Default::default() };
-    let answer = client.call(&STAT_ARTIFACT, &request, context.global.timeout())?;
-    if !answer.get_found() {
-        return Err(Failure::new(
-            format!("artifact {artifact} does not exist"),
-            "gridctl artifact ls",
-        ));
-    }
-    let info = answer.get_artifact();
+    let missing =
+        || Failure::new(format!("artifact {artifact} does not exist"), "gridctl artifact ls");
+    let info = &stat(client, artifact)?.ok_or_else(missing)?;
     let mut pairs = vec![
         ("id", info.get_artifact_id().to_owned()),
         ("names", names(info).join(", ")),
@@ -256,8 +303,8 @@ fn describe(context: &Context, client: &Client, artifact: &str) -> Result<()> {
         ("value of key", info.get_key().to_owned()),
     ];
     let mut json = info_json(info);
-    if info.kind == SNAPSHOT_KIND {
-        snapshot::describe(client, &info.artifact_id, &mut pairs, &mut json)?;
+    if is_tree(info) {
+        tree::describe(client, info, &mut pairs, &mut json)?;
     }
     context.output.show_one(pairs, &json);
     Ok(())
@@ -276,29 +323,32 @@ fn push(
             "gridctl artifact push FILE NAME --keep N",
         ));
     }
-    let upload = Upload {
-        name: name.clone().unwrap_or_default(),
-        versioned: name.is_some(),
-        keep,
-        ..Upload::default()
-    };
-    let stored = local_file::put(client, file, upload, context.output)?;
+    let pushed =
+        push::put(client, file, name.as_deref().unwrap_or_default(), keep, context.output)?;
+    let stored = pushed.stored;
     let id = stored.get_artifact_id();
-    let digest = hex::encode(stored.get_digest());
+    let digest = if pushed.tree.is_some() { String::new() } else { hex::encode(&stored.digest) };
     let version = stored.get_version();
     let existing = stored.get_existing();
-    let json = json!({
+    let mut json = json!({
         "artifact": id,
         "sha256": digest,
         "existing": existing,
         "name": name,
         "version": version,
     });
+    let mut content = format!("SHA-256 {digest}");
+    if let Some(sizes) = pushed.tree {
+        json["bytes"] = sizes.bytes.into();
+        json["read_bytes"] = sizes.read_bytes.into();
+        let [all, read] = [sizes.bytes, sizes.read_bytes].map(|bytes| thousands(bytes.into()));
+        content = format!("{all} bytes, of which {read} were read");
+    }
     let tag = name
         .filter(|_| version != 0)
         .map_or_else(String::new, |name| format!(", {name}@{version}"));
     let known = if existing { " (it exists already)" } else { "" };
-    context.output.done(format!("artifact {id}, SHA-256 {digest}{tag}{known}"), &json);
+    context.output.done(format!("artifact {id}, {content}{tag}{known}"), &json);
     Ok(())
 }
 
@@ -356,9 +406,7 @@ fn usage(context: &Context, client: &Client) -> Result<()> {
 
 /// Writes FILE.part, and renames it when it is complete. Writes into a pipe or device directly.
 fn get(context: &Context, client: &Client, artifact: &str, file: &Path) -> Result<()> {
-    // /dev/stdout may lead to a plain file, which must not be replaced either.
-    let is_special =
-        file.starts_with("/dev") || fs::metadata(file).is_ok_and(|metadata| !metadata.is_file());
+    let is_special = is_special(file);
     let mut part = file.as_os_str().to_owned();
     if !is_special {
         part.push(".part");
@@ -401,7 +449,7 @@ fn get(context: &Context, client: &Client, artifact: &str, file: &Path) -> Resul
         "file": file,
     });
     let bytes = thousands(u128::from(head.total_bytes));
-    let text = format!("{}: {bytes} bytes, {digest}", file.display());
+    let text = format!("{}: {bytes} bytes{digest}", file.display());
     if is_special {
         // Standard output may be the target.
         context.output.note(text);
@@ -411,17 +459,11 @@ fn get(context: &Context, client: &Client, artifact: &str, file: &Path) -> Resul
     Ok(())
 }
 
-/// Reads an artifact from each replica. The client checks the SHA-256.
+/// Reads an artifact from each replica, and checks its digest or those of its files.
 fn verify(context: &Context, artifact: &str) -> Result<()> {
     for endpoint in context.endpoints()? {
-        let client = context.client_at(&endpoint)?;
-        let progress = Progress::bytes("reading", context.output);
-        let head = client
-            .get_artifact(artifact, &mut std::io::sink(), &mut |done, all| progress.set(done, all));
-        progress.finish();
-        let head = head.map_err(|error| {
-            Failure::from(error).about(format!("artifact {artifact}, replica at {endpoint}"))
-        })?;
+        let head = read_all(context, &context.client_at(&endpoint)?, artifact)
+            .map_err(|error| error.about(format!("artifact {artifact}, replica at {endpoint}")))?;
         let digest = digest_text(&head);
         let bytes = thousands(u128::from(head.total_bytes));
         let json = json!({
@@ -432,11 +474,24 @@ fn verify(context: &Context, artifact: &str) -> Result<()> {
             "bytes": head.total_bytes,
         });
         context.output.done(
-            format!("artifact {} from {endpoint}: {bytes} bytes, {digest}", head.artifact_id),
+            format!("artifact {} from {endpoint}: {bytes} bytes{digest}", head.artifact_id),
             &json,
         );
     }
     Ok(())
+}
+
+fn read_all(context: &Context, client: &Client, artifact: &str) -> Result<ArtifactHead> {
+    if let Some(info) = stat(client, artifact)?.filter(tree::has_chunks) {
+        let total_bytes = tree::verify(client, &info, context.output)?;
+        let ArtifactInfo { artifact_id, digest, blake3, .. } = info;
+        return Ok(ArtifactHead { artifact_id, total_bytes, digest, blake3 });
+    }
+    let progress = Progress::bytes("reading", context.output);
+    let head = client
+        .get_artifact(artifact, &mut std::io::sink(), &mut |done, all| progress.set(done, all));
+    progress.finish();
+    Ok(head?)
 }
 
 fn list(context: &Context, client: &Client, name: Option<&str>) -> Result<Vec<ArtifactInfo>> {
@@ -457,9 +512,13 @@ fn list(context: &Context, client: &Client, name: Option<&str>) -> Result<Vec<Ar
     }
 }
 
+/// Returns the end of a sentence. The tar form of a tree has no digest.
 fn digest_text(head: &ArtifactHead) -> String {
     let algorithm = if head.blake3.is_empty() { "SHA-256" } else { "BLAKE3" };
-    format!("{algorithm} {}", hex::encode(head.file_digest()))
+    match head.file_digest() {
+        [] => String::new(),
+        digest => format!(", {algorithm} {}", hex::encode(digest)),
+    }
 }
 
 fn row(info: &ArtifactInfo) -> Vec<String> {
@@ -474,7 +533,7 @@ fn row(info: &ArtifactInfo) -> Vec<String> {
 }
 
 fn folder_bytes(info: &ArtifactInfo) -> Option<u64> {
-    (info.kind == SNAPSHOT_KIND).then_some(info.tree_bytes)
+    tree::has_chunks(info).then_some(info.tree_bytes)
 }
 
 /// Each name with its version, such as NAME@7. While the upload runs, the name without a version.
@@ -521,6 +580,29 @@ mod tests {
     use raftgrid_proto::v1::ArtifactVersion;
 
     use super::*;
+
+    #[test]
+    fn a_folder_is_a_tar_file_unless_the_target_or_patterns_ask_for_files() {
+        let existing = tempfile::tempdir().expect("a folder");
+        let existing = existing.path().to_str().expect("text");
+        for (kind, target, include, expected) in [
+            ("output", "out.tar", None, false),
+            ("folder", "any-name", None, false),
+            ("folder", "/dev/stdout", None, false),
+            ("folder", "out.tar", Some("*"), false),
+            ("folder", "out", Some("*"), true),
+            ("output", "out/", None, true),
+            ("folder", existing, None, true),
+            ("snapshot", "out", None, true),
+            ("file", "rows", None, true),
+            ("file", "/dev/stdout", None, false),
+        ] {
+            let info = ArtifactInfo { kind: kind.to_owned(), ..Default::default() };
+            let include = Vec::from_iter(include.map(str::to_owned));
+            let selection = Selection { include, exclude: Vec::new() };
+            assert_eq!(writes_files(&info, Path::new(target), &selection), expected, "{target}");
+        }
+    }
 
     #[test]
     fn users_see_newest_models_outputs_and_named_artifacts() {

@@ -1,4 +1,4 @@
-//! Brings the files of a snapshot into a folder of the user. Other files there stay.
+//! Brings the files of a tree into a folder of the user. Other files there stay.
 //!
 //! The missing files go into a staging folder first, and move when all are complete. So a broken
 //! download changes nothing, and the next one goes on with its files.
@@ -6,13 +6,14 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use raftgrid_checkpoints::core::listing::Kind;
-use raftgrid_checkpoints::core::manifest::{Chunk, Manifest};
 use raftgrid_checkpoints::core::restore::Storage;
-use raftgrid_checkpoints::files::restore::{Restore, has_content};
-use raftgrid_checkpoints::files::scan::locate;
+use raftgrid_checkpoints::files::restore::{Restore, has_content, missing};
 use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_trees::files::LocalFiles;
+use raftgrid_trees::paths::locate;
+use raftgrid_trees::{Fetch, Kind, OpenTree, Reader, TransferError, Tree};
 
 const STAGING: &str = "raftgrid-part";
 
@@ -20,12 +21,12 @@ pub(super) struct Download {
     target: PathBuf,
     staging: PathBuf,
     /// What the target lacks.
-    missing: Manifest,
+    missing: Tree,
 }
 
 impl Download {
     /// Compares the content of the files that `target` has already.
-    pub(super) fn plan(wanted: &Manifest, target: &Path) -> Result<Self> {
+    pub(super) fn plan(wanted: &Tree, target: &Path) -> Result<Self> {
         // The user has named the target, so it may be a link.
         let target = target.canonicalize().unwrap_or_else(|_| target.components().collect());
         let mut missing = Vec::new();
@@ -52,22 +53,30 @@ impl Download {
         self.missing.total_bytes()
     }
 
-    /// `append` adds a chunk to a file.
-    pub(super) fn run<E: From<io::Error>>(
+    /// Returns the bytes that it has fetched.
+    pub(super) fn run(
         &self,
-        append: impl FnMut(&Chunk, &mut File) -> std::result::Result<(), E>,
-    ) -> std::result::Result<(), E> {
+        reader: Reader<'_>,
+        open: &OpenTree,
+    ) -> std::result::Result<u64, TransferError> {
         if self.missing.entries.is_empty() {
-            return Ok(());
+            return Ok(0);
         }
-        Restore { root: &self.staging, manifest: &self.missing, storage: Storage::Private }
-            .run(append)?;
-        // After a power cut, a replaced file must be the old one or the new one.
-        rustix::fs::syncfs(File::open(&self.staging)?).map_err(io::Error::from)?;
-        Ok(self.move_in()?)
+        let failed = |cause| TransferError::File { path: String::new(), cause };
+        let restore =
+            Restore { root: &self.staging, tree: &self.missing, storage: Storage::Private };
+        let steps = restore.prepare().map_err(failed)?;
+        let paths = Vec::from_iter(missing(&steps).map(|(path, _)| path.as_str()));
+        let files = Arc::new(LocalFiles(self.staging.clone()));
+        let fetch = Fetch { wanted: &self.missing, missing: &paths, files, team: None };
+        let fetched_bytes = reader.fetch(open, &fetch)?;
+        restore.finish(&steps).and_then(|()| self.move_in()).map_err(failed)?;
+        Ok(fetched_bytes)
     }
 
     fn move_in(&self) -> io::Result<()> {
+        // After a power cut, a replaced file must be the old one or the new one.
+        rustix::fs::syncfs(File::open(&self.staging)?)?;
         for (path, stored) in &self.missing.entries {
             let from = locate(&self.staging, path);
             let to = locate(&self.target, path);
@@ -82,7 +91,7 @@ impl Download {
 }
 
 /// It is inside a target that exists, which may be another disk than the folder above.
-fn staging_folder(wanted: &Manifest, target: &Path) -> PathBuf {
+fn staging_folder(wanted: &Tree, target: &Path) -> PathBuf {
     if !target.is_dir() {
         return target.with_added_extension(STAGING);
     }
@@ -94,6 +103,6 @@ fn staging_folder(wanted: &Manifest, target: &Path) -> PathBuf {
 }
 
 fn in_the_way(location: &Path, needed: &str) -> Failure {
-    let cause = format!("{} exists, and the checkpoints have {needed} there", location.display());
+    let cause = format!("{} exists, and the artifact has {needed} there", location.display());
     Failure::new(cause, "another path")
 }

@@ -1,10 +1,15 @@
 //! Commands for what the cluster stores: keys, artifacts and secrets.
 
 pub mod artifact;
+mod bucket;
+mod data_set;
 mod download;
 pub mod kv;
 pub(crate) mod kv_import;
-pub(crate) mod local_file;
+mod local_folder;
+pub(crate) mod push;
 pub mod secret;
 pub mod selection;
-mod snapshot;
+mod transfer;
+mod tree;
+mod versions;

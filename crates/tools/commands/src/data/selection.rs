@@ -1,22 +1,20 @@
-//! Chooses the files of a snapshot that `artifact get` fetches.
+//! Chooses the files of a tree that `artifact get` fetches.
 
 use std::collections::BTreeSet;
 use std::path::{Component, Path};
 
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
-use raftgrid_checkpoints::core::listing::Kind;
-use raftgrid_checkpoints::core::manifest::Manifest;
-use raftgrid_checkpoints::core::paths;
 use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_trees::{Kind, Tree, paths};
 use structopt::StructOpt;
 
 // Flattened into a command; see `Global`.
 #[derive(Clone, Debug, Default, StructOpt)]
 pub struct Selection {
-    /// Of checkpoints, get only what matches, such as '*.json'; may be repeated
+    /// Of a folder, get only what matches, such as '*.json'; may be repeated
     #[structopt(long, value_name = "GLOB", number_of_values = 1)]
     pub include: Vec<String>,
-    /// Of checkpoints, leave out what matches, such as 'checkpoint-*'; may be repeated
+    /// Of a folder, leave out what matches, such as 'checkpoint-*'; may be repeated
     #[structopt(long, value_name = "GLOB", number_of_values = 1)]
     pub exclude: Vec<String>,
 }
@@ -27,24 +25,24 @@ impl Selection {
     }
 
     /// Returns the chosen files. A link brings what it points to, unless that is excluded.
-    pub(super) fn apply(&self, manifest: &Manifest) -> Result<Manifest> {
+    pub(super) fn apply(&self, tree: &Tree) -> Result<Tree> {
         let excluded = patterns(&self.exclude)?;
         let mut chosen = BTreeSet::from([""]);
-        let mut next = self.included(manifest)?;
+        let mut next = self.included(tree)?;
         while let Some(path) = next.pop() {
-            if !is_match(&excluded, manifest, path) && chosen.insert(path) {
-                next.extend(linked_paths(manifest, path));
+            if !is_match(&excluded, tree, path) && chosen.insert(path) {
+                next.extend(linked_paths(tree, path));
             }
         }
         if chosen.len() == 1 && !self.is_all() {
             return Err(Failure::new("these patterns leave no file", LIST_FILES));
         }
-        Ok(manifest.with_only(chosen))
+        Ok(tree.with_only(chosen))
     }
 
     /// Refuses a pattern that matches nothing, because the user would miss a file without noticing.
-    fn included<'a>(&self, manifest: &'a Manifest) -> Result<Vec<&'a str>> {
-        let all = || manifest.entries.keys().map(String::as_str);
+    fn included<'a>(&self, tree: &'a Tree) -> Result<Vec<&'a str>> {
+        let all = || tree.entries.keys().map(String::as_str);
         if self.include.is_empty() {
             return Ok(all().collect());
         }
@@ -52,7 +50,7 @@ impl Selection {
         for text in &self.include {
             let pattern = patterns(std::slice::from_ref(text))?;
             let before = included.len();
-            included.extend(all().filter(|path| is_match(&pattern, manifest, path)));
+            included.extend(all().filter(|path| is_match(&pattern, tree, path)));
             if included.len() == before {
                 return Err(Failure::new(format!("no file matches {text:?}"), LIST_FILES));
             }
@@ -74,15 +72,15 @@ fn patterns(texts: &[String]) -> Result<Gitignore> {
     builder.build().map_err(invalid)
 }
 
-fn is_match(patterns: &Gitignore, manifest: &Manifest, path: &str) -> bool {
-    let is_folder = manifest.entries[path].entry.kind == Kind::Folder;
+fn is_match(patterns: &Gitignore, tree: &Tree, path: &str) -> bool {
+    let is_folder = tree.entries[path].entry.kind == Kind::Folder;
     !path.is_empty() && patterns.matched_path_or_any_parents(path, is_folder).is_ignore()
 }
 
 /// Returns the paths that a link shows. There are none if it leads out of the folder.
-fn linked_paths<'a>(manifest: &'a Manifest, link: &str) -> Vec<&'a str> {
-    let Kind::Link { target } = &manifest.entries[link].entry.kind else { return Vec::new() };
-    let from_top = match Path::new(target).strip_prefix(&manifest.root) {
+fn linked_paths<'a>(tree: &'a Tree, link: &str) -> Vec<&'a str> {
+    let Kind::Link { target } = &tree.entries[link].entry.kind else { return Vec::new() };
+    let from_top = match Path::new(target).strip_prefix(&tree.root) {
         Ok(inside) if Path::new(target).is_absolute() => inside.to_owned(),
         _ => Path::new(paths::parent(link).unwrap_or_default()).join(target),
     };
@@ -95,13 +93,12 @@ fn linked_paths<'a>(manifest: &'a Manifest, link: &str) -> Vec<&'a str> {
             Component::ParentDir | Component::RootDir | Component::Prefix(_) => return Vec::new(),
         }
     }
-    paths::tree(&manifest.entries, &names.join("/")).map(|(path, _)| path.as_str()).collect()
+    paths::tree(&tree.entries, &names.join("/")).map(|(path, _)| path.as_str()).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use raftgrid_checkpoints::core::listing::Entry;
-    use raftgrid_checkpoints::core::manifest::Stored;
+    use raftgrid_trees::{Entry, Stored};
 
     use super::*;
 
@@ -122,11 +119,10 @@ mod tests {
         ];
         let stored = |kind| Entry { kind, mode: 0o700, modified_ns: 0, changed_ns: 0 };
         let entries = all.map(|(path, kind)| (path.to_owned(), Stored::new(stored(kind), 0, 0)));
-        let manifest =
-            Manifest { root: "/job/out".into(), entries: entries.into(), ..Manifest::default() };
+        let tree = Tree { root: "/job/out".into(), entries: entries.into(), ..Tree::default() };
         let texts = |all: &[&str]| all.iter().map(|text| (*text).to_owned()).collect();
         let selection = Selection { include: texts(include), exclude: texts(exclude) };
-        let chosen = selection.apply(&manifest).ok()?;
+        let chosen = selection.apply(&tree).ok()?;
         Some(Vec::from_iter(chosen.entries.into_keys().skip(1)).join(" "))
     }
 

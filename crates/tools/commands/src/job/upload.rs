@@ -1,6 +1,6 @@
 //! Uploads what a job needs from this machine: the folder of its scripts, and its inputs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::Cursor;
 use std::path::{Path, PathBuf};
 
@@ -12,7 +12,7 @@ use raftgrid_terminal::output::{Output, Progress};
 use serde_json::json;
 
 use super::name_conflict::named;
-use crate::data::local_file;
+use crate::data::push;
 use crate::packing::bundle::{self, Bundle};
 
 /// Parts of the names of variables that usually hold a credential.
@@ -62,14 +62,16 @@ pub(super) fn show_files(file: &JobFile, output: Output) -> Result<()> {
     Ok(())
 }
 
-/// Replaces the inputs that are paths with artifacts.
+/// Replaces the inputs that are paths or in a bucket with artifacts.
 pub(super) fn upload_inputs(client: &Client, spec: &mut JobSpec, output: Output) -> Result<()> {
     let mut ids = BTreeMap::new();
-    for path in BTreeSet::from_iter(inputs::local_paths(spec)) {
-        let id = local_file::put_by_content(client, &path, output)?;
-        ids.insert(path, id);
-    }
-    inputs::replace::<Failure>(spec, |input| Ok(ids.get(Path::new(input)).cloned()))
+    inputs::replace(spec, |input| {
+        let is_source = inputs::local_path(input).is_some() || inputs::is_in_bucket(input);
+        if is_source && !ids.contains_key(input) {
+            ids.insert(input.to_owned(), push::put_by_content(client, Path::new(input), output)?);
+        }
+        Ok(ids.get(input).cloned())
+    })
 }
 
 /// Says which folder travels, and what of it doesn't.

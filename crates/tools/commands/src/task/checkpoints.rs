@@ -34,6 +34,9 @@ pub struct CheckpointRules {
     /// Time without a change that ends a save of an unknown format [default: 10s]
     #[structopt(long, value_name = "TIME", parse(try_from_str = duration::parse_ms))]
     pub checkpoint_quiet: Option<u64>,
+    /// Also keep every Nth stored checkpoint, as a version of JOB/kept-checkpoints
+    #[structopt(long, value_name = "N")]
+    pub checkpoint_keep_every: Option<u32>,
     /// The program can resume with another number of ranks
     #[structopt(long)]
     pub resizable: bool,
@@ -75,6 +78,7 @@ impl CheckpointRules {
             checkpoints.pattern.clone_from(pattern);
         }
         checkpoints.quiet_ms = self.checkpoint_quiet.unwrap_or(checkpoints.quiet_ms);
+        checkpoints.keep_every = self.checkpoint_keep_every.unwrap_or(checkpoints.keep_every);
         checkpoints.resizable |= self.resizable;
         let invalid = |error| Failure::usage(format!("{error}"), "a glob such as 'step-*'");
         Rules::new(checkpoints, 1, None).map(drop).map_err(invalid)

@@ -11,13 +11,14 @@ use raftgrid_aggregation::slices::{ApplyPlan, SliceHash, update_digest};
 use raftgrid_aggregation::{
     Inputs, Outputs, ServerOptimizer, Sink, Source, SourceError, TrainError,
 };
+use raftgrid_os::parallel::try_map;
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES_MAX};
 use raftgrid_proto::v1::{ModelChunk, ModelPart, ModelRequest};
 
 use super::{folders, sealed};
 use crate::control_plane::{ControlPlane, ControlPlaneError, Fetch};
 use crate::limits::{FETCH_RETRIES_MAX, FETCH_RETRY_PAUSE_MS, MODEL_IN_MEMORY_BYTES_MAX};
-use crate::parallel::{threads_for, try_map};
+use crate::parallel::threads_for;
 use crate::table::TaskContext;
 use crate::update_slices::HashedSlice;
 

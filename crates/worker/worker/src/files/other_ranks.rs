@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use raftgrid_proto::task_types::TRAIN;
 use raftgrid_proto::trainers::{self, MAIN_SHARD, Role};
-use raftgrid_proto::v1::{Job, NextShardsRequest, NextShardsResponse, Task, TaskStatus};
+use raftgrid_proto::v1::{
+    Job, NextShardsRequest, NextShardsResponse, StopTrainingRequest, Task, TaskStatus,
+};
 
 use crate::control_plane::ControlPlane;
 use crate::executor::LeaseId;
@@ -49,8 +51,8 @@ impl OtherRanks<'_> {
             return Ok(BTreeMap::new());
         }
         // The end of this task would tell the others that the training is over.
-        let stop = NextShardsRequest { stop: true, ..ask };
-        self.control.retry(|| self.control_plane.next_shards(&stop))?;
+        let stop = StopTrainingRequest { task_id: ask.task_id, lease_epoch, ..Default::default() };
+        self.control.retry(|| self.control_plane.stop_training(&stop))?;
         self.wait_for(&|other| shard(&job, other))
     }
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufReader, Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,14 +13,17 @@ use std::time::Duration;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use raftgrid_os::clock::boottime_ms;
 use raftgrid_proto::exit_code;
-use raftgrid_proto::outputs::{FOLDER_SUFFIX, artifact_of, declared};
-use raftgrid_proto::v1::{StartTaskRequest, Task, TaskSpec};
+use raftgrid_proto::outputs::{FOLDER_SUFFIX, OUTPUT_KIND, artifact_of, declared};
+use raftgrid_proto::v1::{
+    ArtifactInfo, CommitTree, HoldPurpose, Holder, StartTaskRequest, Task, TaskSpec,
+};
+use raftgrid_trees::{Link, Priority, TransferError, Transfers, Tree, Writer};
 
-use super::folder_union::FolderUnion;
+use super::folder_union::{FolderUnion, tree_of_rank};
 use super::leftovers::Leftovers;
 use super::logs::AttemptLog;
 use super::other_ranks::OtherRanks;
-use super::output_files;
+use super::output_folder::OutputFolder;
 use super::task_files::TaskFiles;
 use crate::control_plane::{ControlPlane, ControlPlaneError, ReadSeek, control_plane_of};
 use crate::executor::{Input, LeaseId};
@@ -35,6 +38,7 @@ pub(crate) struct Outputs<'a> {
     pub(crate) exits: &'a Sender<Input>,
     pub(crate) lease: &'a LeaseId,
     pub(crate) task: &'a Task,
+    pub(crate) transfers: &'a Transfers,
     /// A folder of the worker for temporary files.
     pub(crate) scratch: &'a Path,
     pub(crate) control: &'a Control,
@@ -48,6 +52,11 @@ pub(crate) struct Outputs<'a> {
 struct Stored {
     name: String,
     artifact_id: String,
+}
+
+enum Output<'a> {
+    File(File),
+    Folder(OutputFolder<'a>),
 }
 
 /// How the program of a task has ended.
@@ -92,6 +101,45 @@ impl Outputs<'_> {
         own_plane.put_artifact(name, &mut LeasedFile { file, control: self.control })
     }
 
+    /// Runs `work`, which stores a folder with one try.
+    pub(super) fn with_writer(
+        &self,
+        is_private: bool,
+        work: impl FnOnce(&Writer<'_>) -> Result<String, TransferError>,
+    ) -> Result<String, ControlPlaneError> {
+        let own_plane = control_plane_of(self.control_plane, self.lease);
+        let control = self.control;
+        let lost = || TransferError::StaleLease("another attempt may run now".to_owned());
+        let pace = |_: u64| control.has_lease().then_some(()).ok_or_else(lost);
+        let store = own_plane.store();
+        let link =
+            Link { transfers: self.transfers, store, priority: Priority::Outputs, pace: &pace };
+        let holder = Holder {
+            task_id: self.lease.task_id.clone(),
+            lease_epoch: self.lease.epoch,
+            purpose: HoldPurpose::HOLD_OUTPUTS,
+            ..Holder::default()
+        };
+        work(&Writer { link, holder, is_private }).map_err(|error| match error {
+            // No later try finds such a file or chunk in a better state.
+            TransferError::File { .. } | TransferError::Damaged(_) => {
+                ControlPlaneError::Invalid(error.to_string())
+            }
+            error => error.into(),
+        })
+    }
+
+    /// Returns the id of the new artifact, which replaces the one with this name.
+    pub(super) fn commit(
+        writer: &Writer<'_>,
+        name: &str,
+        tree: &Tree,
+    ) -> Result<String, TransferError> {
+        let kind = OUTPUT_KIND.to_owned();
+        let commit = CommitTree { kind, name: name.to_owned(), keep: 1, ..CommitTree::default() };
+        Ok(writer.commit(tree, commit)?.take_artifact_id())
+    }
+
     fn store_all(
         &self,
         spec: &TaskSpec,
@@ -133,8 +181,7 @@ impl Outputs<'_> {
 
     /// Waits for the tasks that this one adds to its folders, and returns them by rank.
     fn other_ranks(&self, spec: &TaskSpec) -> Result<BTreeMap<u32, String>, SetupError> {
-        let is_file =
-            |output: &String| self.open(output).is_ok_and(|(_, suffix)| suffix.is_empty());
+        let is_file = |output: &String| matches!(self.open(output), Ok(Output::File(_)));
         if declared(spec).all(is_file) {
             return Ok(BTreeMap::new());
         }
@@ -143,9 +190,13 @@ impl Outputs<'_> {
         OtherRanks { control_plane: &*own_plane, control, lease, task }.wait()
     }
 
-    /// Returns what its name gets at the end, too.
-    fn open(&self, output: &str) -> io::Result<(Box<dyn ReadSeek + '_>, &'static str)> {
-        let opened = output_files::open(self.files, &self.folder.join(output))?;
+    fn open(&self, output: &str) -> io::Result<Output<'_>> {
+        let path = self.folder.join(output);
+        let pinned = self.files.pin(&path)?;
+        let opened = match pinned.metadata()?.is_dir() {
+            true => Output::Folder(OutputFolder::list(self.files, &path)?),
+            false => Output::File(pinned.read()?),
+        };
         if self.leftovers.is_untouched(self.files, self.folder, output) {
             return Err(io::Error::new(
                 io::ErrorKind::NotFound,
@@ -155,35 +206,42 @@ impl Outputs<'_> {
         Ok(opened)
     }
 
-    /// Returns the union of this task's folder and those of the others, if they have any.
-    fn union(&self, output: &str, others: &BTreeMap<u32, String>) -> io::Result<Option<File>> {
+    /// Returns the folders that the other ranks have stored as this output.
+    fn parts(
+        &self,
+        output: &str,
+        others: &BTreeMap<u32, String>,
+    ) -> io::Result<Vec<(u32, ArtifactInfo)>> {
         let own_plane = control_plane_of(self.control_plane, self.lease);
-        let mut union = None;
+        let mut parts = Vec::new();
         for (rank, task_id) in others {
-            let mut part = tempfile::tempfile_in(self.scratch)?;
             let name = artifact_of(task_id, output) + FOLDER_SUFFIX;
-            let download = || match part.rewind().map(|()| own_plane.get_artifact(&name, &mut part))
-            {
-                Ok(Err(ControlPlaneError::NotFound(_))) => Ok(false),
-                Ok(answer) => answer.map(|_| true),
-                Err(error) => Err(ControlPlaneError::Internal(error.to_string())),
-            };
-            if self.control.retry(download).map_err(io::Error::other)? {
-                let begun = union.take().map_or_else(|| self.begin_union(output), Ok)?;
-                union.insert(begun).add(*rank, BufReader::new(part))?;
-            }
+            let found = self.control.retry(|| match own_plane.stat_artifact(&name) {
+                Err(ControlPlaneError::NotFound(_)) => Ok(None),
+                answer => answer.map(Some),
+            });
+            parts.extend(found.map_err(io::Error::other)?.map(|info| (*rank, info)));
         }
-        union.map(FolderUnion::finish).transpose()
+        Ok(parts)
     }
 
-    fn begin_union(&self, output: &str) -> io::Result<FolderUnion> {
-        let mut union = FolderUnion::new(tempfile::tempfile_in(self.scratch)?);
-        match self.open(output) {
-            Ok((own, _)) => union.add(0, own)?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
-        }
-        Ok(union)
+    /// Stores the union of this task's folder and those of the other ranks, with one try.
+    fn put_folder(
+        &self,
+        name: &str,
+        own: Option<&OutputFolder<'_>>,
+        parts: &[(u32, ArtifactInfo)],
+    ) -> Result<String, ControlPlaneError> {
+        self.with_writer(false, |writer| {
+            let mut union = FolderUnion::default();
+            if let Some(own) = own {
+                union.add(0, own.upload(writer)?);
+            }
+            for (rank, info) in parts {
+                union.add(*rank, tree_of_rank(writer, info, self.scratch)?);
+            }
+            Self::commit(writer, name, &union.finish())
+        })
     }
 
     fn store_one(
@@ -193,19 +251,40 @@ impl Outputs<'_> {
         has_succeeded: bool,
         reasons: &Sender<String>,
     ) -> io::Result<Stored> {
-        let (mut file, suffix) = match self.open(output) {
-            Ok(own @ (_, "")) => own,
-            own => match self.union(output, others)? {
-                Some(union) => (Box::new(union) as Box<dyn ReadSeek>, FOLDER_SUFFIX),
-                None => own?,
-            },
+        let name = artifact_of(&self.lease.task_id, output);
+        let own = match self.open(output) {
+            Ok(Output::File(mut file)) => {
+                let put = || self.put(&name, &mut file);
+                let artifact_id = self.insist(output, has_succeeded, reasons, put)?;
+                return Ok(Stored { name, artifact_id });
+            }
+            Ok(Output::Folder(folder)) => Ok(folder),
+            Err(error) => Err(error),
         };
-        let name = artifact_of(&self.lease.task_id, output) + suffix;
+        let parts = self.parts(output, others)?;
+        let own = match own {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && !parts.is_empty() => None,
+            own => Some(own?),
+        };
+        let name = name + FOLDER_SUFFIX;
+        let put = || self.put_folder(&name, own.as_ref(), &parts);
+        let artifact_id = self.insist(output, has_succeeded, reasons, put)?;
+        Ok(Stored { name, artifact_id })
+    }
+
+    /// Repeats `put` while its failure may pass. Returns the id of the artifact.
+    fn insist(
+        &self,
+        output: &str,
+        has_succeeded: bool,
+        reasons: &Sender<String>,
+        mut put: impl FnMut() -> Result<String, ControlPlaneError>,
+    ) -> io::Result<String> {
         let begun_ms = boottime_ms();
         let mut failures = 0;
         loop {
-            let error = match self.put(&name, &mut *file) {
-                Ok(artifact_id) => return Ok(Stored { name, artifact_id }),
+            let error = match put() {
+                Ok(artifact_id) => return Ok(artifact_id),
                 Err(error) => error,
             };
             let may_pass = match error {

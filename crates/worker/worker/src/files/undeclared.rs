@@ -8,9 +8,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use raftgrid_proto::outputs::{FOLDER_SUFFIX, artifact_of_undeclared};
+use raftgrid_trees::Writer;
 
+use super::output_folder::OutputFolder;
 use super::outputs::Outputs;
-use super::packed_folder::PackedFolder;
 use crate::limits::{LEFTOVERS_NAMED_MAX, UNDECLARED_ARTIFACTS_MAX};
 
 /// The name of the artifact for files that get none of their own.
@@ -105,8 +106,11 @@ fn upload(outputs: &Outputs<'_>, part: &Part) -> io::Result<String> {
             outputs.put(&name, &mut outputs.files.pin(&only.path)?.read()?)
         }
         files => {
+            let top = part.name.strip_suffix(FOLDER_SUFFIX).unwrap_or_default();
             let named = files.iter().map(|file| (file.path.as_path(), file.name.as_path()));
-            outputs.put(&name, &mut PackedFolder::of_files(outputs.files, named)?)
+            let folder = OutputFolder::of_files(outputs.files, top, named)?;
+            let put = |writer: &Writer<'_>| Outputs::commit(writer, &name, &folder.upload(writer)?);
+            outputs.with_writer(true, put)
         }
     };
     stored.map(|_| name).map_err(io::Error::other)

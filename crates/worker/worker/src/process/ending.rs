@@ -68,6 +68,7 @@ impl Ending<'_> {
             exits: &self.shared.exits,
             lease: self.lease,
             task: self.task,
+            transfers: &self.shared.table.transfers,
             scratch: &self.shared.config.dir,
             control: self.control,
             log: self.log,

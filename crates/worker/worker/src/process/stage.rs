@@ -30,7 +30,8 @@ use crate::checkpoints::member::Member;
 use crate::control_plane::{ControlPlane, control_plane_of};
 use crate::executor::LeaseId;
 use crate::files::home::{self, Home};
-use crate::files::inputs::{Input, InputRequest};
+use crate::files::input_request::InputRequest;
+use crate::files::inputs::Input;
 use crate::files::logs::AttemptLog;
 use crate::files::packages::{self, Project};
 use crate::files::venvs::Venv;
@@ -116,13 +117,15 @@ impl<'a> Stage<'a> {
             .transpose()?;
         let code = folder.join(CODE_FOLDER);
         let digest = self.fetch_bundle(control_plane.as_ref(), &code)?;
-        let resolved = task_inputs::resolve(task, &plan, self.user, &*control_plane, control)?;
+        let resolved =
+            task_inputs::resolve(shared, task, &plan, self.user, &*control_plane, control)?;
         self.check_policy(&plan, job.as_ref(), &digest, &resolved)?;
         let bundle = (!digest.is_empty()).then_some(code.as_path());
         let pin =
             |key: &str, value: &str| control.retry(|| shared.control_plane.pin(lease, key, value));
         let venv = self.venv(bundle, &digest, &pin, run)?;
-        let inputs = task_inputs::fetch(shared, lease, &resolved, &folder.join(INPUTS_FOLDER))?;
+        let inputs =
+            task_inputs::fetch(shared, lease, task, &resolved, &folder.join(INPUTS_FOLDER))?;
         let mut container = self.container(&plan, &inputs, &pin, run)?;
         let member = self.join_checkpoints(&plan, control_plane.as_ref())?;
         let workspace = member.as_ref().map(|member| member.folder.working_folder());

@@ -12,8 +12,11 @@ use super::task_data::{SetupError, Workload, os_error};
 use crate::control_plane::ControlPlane;
 use crate::executor::LeaseId;
 use crate::files::input_links;
-use crate::files::inputs::{Input, InputRequest};
+use crate::files::input_request::InputRequest;
+use crate::files::input_tree::InputFetch;
+use crate::files::inputs::Input;
 use crate::machine::task_user::{TaskUser, act_as};
+use crate::peers::Gang;
 use crate::shared::Shared;
 
 /// Folder in the attempt's folder with links to its inputs.
@@ -24,6 +27,7 @@ pub(super) type ResolvedInput<'a> = (InputRequest<'a>, ArtifactInfo);
 
 /// Also refuses a path that can't work, before the download.
 pub(super) fn resolve<'a>(
+    shared: &Shared,
     task: &'a Task,
     plan: &'a Workload,
     user: Option<&'a TaskUser>,
@@ -42,7 +46,19 @@ pub(super) fn resolve<'a>(
             control,
         };
         input_links::has_link(&request.path(), task.get_spec())?;
-        let info = request.resolve()?;
+        let mut info = request.resolve()?;
+        // The list of accepted code needs a digest that this worker has computed itself.
+        if shared.config.accepted_code.is_some() && info.is_tree && request.is_tree(&info) {
+            let transfers = &shared.table.transfers;
+            let fetch = InputFetch {
+                request: &request,
+                info: &info,
+                transfers,
+                gang: None,
+                free_space: &drop,
+            };
+            info.digest = fetch.open(&shared.config.dir)?.1.content_digest().to_vec();
+        }
         inputs.push((request, info));
     }
     Ok(inputs)
@@ -52,12 +68,18 @@ pub(super) fn resolve<'a>(
 pub(super) fn fetch(
     shared: &Shared,
     lease: &LeaseId,
+    task: &Task,
     inputs: &[ResolvedInput<'_>],
     folder: &Path,
 ) -> Result<Vec<Arc<Input>>, SetupError> {
-    let make_room = |bytes| shared.free_space(bytes, Some(lease));
+    let free_space = &|bytes| shared.free_space(bytes, Some(lease));
+    let has_trees = inputs.iter().any(|(request, info)| request.is_tree(info));
+    let meet = || Gang::meet(&shared.table.shelves, &shared.control_plane, lease, task);
+    let gang = has_trees.then(meet).flatten();
+    let transfers = &shared.table.transfers;
     let fetch = |(request, info): &ResolvedInput<'_>| {
-        let input = shared.inputs.get(request, info, &make_room)?;
+        let fetch = InputFetch { request, info, transfers, gang: gang.as_ref(), free_space };
+        let input = shared.inputs.get(&fetch).inspect_err(|_| fetch.withdraw())?;
         let linked = input_links::create(folder, &request.path(), &input.path);
         linked.map(|()| input).map_err(os_error("link an input"))
     };
