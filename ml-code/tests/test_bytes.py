@@ -110,7 +110,7 @@ def test_many_files_of_a_gang_are_stored(job, count):
     assert len(shards) == count and shards_in(job.fetch() / "step-1") == shards
 
 
-@pytest.mark.parametrize("saves, count", [(16, 100), campaign(400, 4)])
+@pytest.mark.parametrize("saves, count", [(10, 120), campaign(400, 4)])
 def test_twice_the_saves_cost_twice_the_bytes(cluster, tmp_path, saves, count):
     grid = cluster(workers=2, slots=1)
     job = Savers(grid, tmp_path)
@@ -179,11 +179,11 @@ def test_a_damaged_fragment_never_gives_a_wrong_file(cluster, tmp_path):
     def fragments():
         return [path for path, size in blob_sizes(grid).items() if size > MB]
 
-    def fetch_with_damage(paths, target):
+    def fetch_with_damage(paths, target, *flags):
         intact = {path: path.read_bytes() for path in paths}
         for path, data in intact.items():
             path.write_bytes(data[:5_000] + bytes(100) + data[5_100:])
-        done = grid.run("artifact", "get", f"{job.name}/checkpoints", target, check=False)
+        done = grid.run(*flags, "artifact", "get", f"{job.name}/checkpoints", target, check=False)
         for path, data in intact.items():
             with contextlib.suppress(FileNotFoundError):  # a repair is replacing it
                 path.write_bytes(data)
@@ -195,8 +195,9 @@ def test_a_damaged_fragment_never_gives_a_wrong_file(cluster, tmp_path):
         assert done.returncode == 0, done.stderr
         assert shards_in(tmp_path / f"one-{number}/step-1") == shards
         wait_until(lambda: len(fragments()) >= 3)
-    done = fetch_with_damage(fragments(), tmp_path / "all")
-    assert done.returncode != 0 and re.search("damaged|corrupt", done.stderr), done.stderr
+    # Each read is repeated until its time is up.
+    done = fetch_with_damage(fragments(), tmp_path / "all", "--timeout", "2s")
+    assert done.returncode != 0 and re.search(r"damaged|chunk \d+", done.stderr), done.stderr
     assert shards_in(tmp_path / "all/step-1") == {}
 
 
