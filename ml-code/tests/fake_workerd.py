@@ -167,6 +167,32 @@ class FakeWorkerd:
         self._enter("NextShards", context)
         return self._next_shards()
 
+    def StopTraining(self, request, context):
+        self._enter("StopTraining", context)
+        return ml_pb2.StopTrainingResponse()
+
+    def ReportProblem(self, request, context):
+        self._enter("ReportProblem", context)
+        return ml_pb2.ReportProblemResponse()
+
+    def CompareGradient(self, request, context):
+        self._enter("CompareGradient", context)
+        return self._compare(request.round, request.shard, request.blake3)
+
+    def CommitState(self, request, context):
+        self._enter("CommitState", context)
+        step = (request.id.next_round - 1, request.id.shard)
+        ack = self._compare(*step, request.id.digest)
+        if ack.success:
+            self.states[step] = (request.artifact, 0)
+        return ack
+
+    def _compare(self, round, shard, digest):
+        if digest != self.digests[round, shard]:
+            self.mismatches.append((round, shard))
+            return ml_pb2.Ack(outcome=ml_pb2.ACK_MISMATCH)
+        return ml_pb2.Ack(success=True, outcome=ml_pb2.ACK_DUPLICATE)
+
     def _next_shards(self):
         with self.lock:
             version = len(self.models) - 1
@@ -259,12 +285,6 @@ class FakeWorkerd:
                 types_pb2.REASON_FILE_NOT_READABLE,
                 "another namespace",
             )
-        if first.offered_digest:
-            if first.offered_digest != self.digests[first.round, first.shard]:
-                self.mismatches.append((first.round, first.shard))
-                return ml_pb2.Ack(outcome=ml_pb2.ACK_MISMATCH)
-            self.states[first.round, first.shard] = (first.shard_state_artifact, 0)
-            return ml_pb2.Ack(success=True, outcome=ml_pb2.ACK_DUPLICATE)
         data = self._encode(first, data)
         if first.raw.is_replay:
             return ml_pb2.Ack(digest=blake3(data).digest())

@@ -23,15 +23,15 @@ for step in job.rounds():
     if step.shard == 0:
         step.push(step.load())
         continue
-    offer = ml_pb2.GradientChunk(
+    gradient = ml_pb2.GradientChunk(
         job_id=job.job_id, task_id=job.task_id, shard=1, weight=1,
-        lease_epoch=int(os.environ["RAFTGRID_LEASE_EPOCH"]),
-        holder=ml_pb2.SlicePort(address=sys.argv[1], certificate=open(sys.argv[2]).read()),
-        offered_digest=job.job_id.encode().ljust(32),
+        lease_epoch=int(os.environ["RAFTGRID_LEASE_EPOCH"]), blake3=job.job_id.encode().ljust(32),
     )
-    send = lambda call, left_s: call(iter([offer]), timeout=left_s)
+    holder = ml_pb2.SlicePort(address=sys.argv[1], certificate=open(sys.argv[2]).read())
+    offer = ml_pb2.OfferGradientRequest(gradient=gradient, holder=holder)
+    send = lambda call, left_s: call(offer, timeout=left_s)
     service = Service(ml_pb2, "MLWorkerService")
-    ack = client_from_environment().stream(service, "SendGradients", send, 300)
+    ack = client_from_environment().stream(service, "OfferGradient", send, 300)
     print("answer:", ack.reason.partition("can't reach")[2].replace(sys.argv[1], "it"), flush=True)
     threading.Event().wait()
 """

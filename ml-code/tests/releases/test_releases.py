@@ -21,7 +21,13 @@ OLDEST = FIXTURES / "210795f6"
 RENAMED = {"token list": "token ls"}
 GONE_SINCE_OLDEST = ("waits",)
 """The changelog has the upgrade steps for these fields."""
-GONE_WORKER_CALLS = ("AppendLog",)
+GONE_WORKER_CALLS = (
+    "AppendLog",
+    *(f"GradientChunk.{name}" for name in ("offered_digest", "holder", "is_final_state")),
+    *(f"NextShardsRequest.{name}" for name in ("stop", "problem", "awaits_pace", "round")),
+    "NextShardsRequest.distrusts_state",
+    "NextShardsResponse.pace",
+)
 """Only our own programs made these."""
 
 pytestmark = pytest.mark.processes

@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use protobuf::Message;
+use raftgrid_proto::limits::CHUNK_BYTES;
 use raftgrid_proto::v1::{
     Ack, FailureReason, GradientChunk, InitModelChunk, ModelChunk, ModelRequest,
 };
@@ -15,7 +16,7 @@ use raftgrid_rpc::methods::{GET_MODEL, INIT_MODEL, Rpc, SEND_GRADIENTS};
 use crate::call::Client;
 use crate::error::ClientError;
 use crate::limits::{RESUME_BYTES_MIN, RESUME_PAUSE, RESUME_WAIT_MAX, RESUME_WAIT_MIN, STALL};
-use crate::stream::ReadSeek;
+use crate::stream::{Outgoing, ReadSeek};
 
 fn fill_gradient(chunk: &mut GradientChunk, offset: u64, crc32c: u32, data: Vec<u8>) {
     chunk.set_offset(offset);
@@ -39,11 +40,6 @@ impl Client {
         timeout: Duration,
     ) -> Result<Ack, ClientError> {
         self.send_once(&SEND_GRADIENTS, head, head.get_total_bytes(), fill_gradient, body, timeout)
-    }
-
-    /// Sends only the description of a gradient, which has an `offered_digest`.
-    pub fn offer_gradient_once(&self, head: &GradientChunk) -> Result<Ack, ClientError> {
-        self.call_once(&SEND_GRADIENTS, head, self.config().timeout)
     }
 
     /// Offers the SHA-256 of the initial model, and sends the model if the job needs it. `head`
@@ -84,10 +80,13 @@ impl Client {
                 let broken = match self.send_chunks(
                     endpoint,
                     rpc,
-                    head.clone(),
-                    fill,
-                    body,
-                    offset,
+                    Outgoing {
+                        head: head.clone(),
+                        fill,
+                        source: &mut *body,
+                        from: offset,
+                        message_bytes: CHUNK_BYTES..=CHUNK_BYTES,
+                    },
                     timeout,
                     progress,
                 ) {

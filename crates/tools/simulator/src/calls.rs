@@ -4,13 +4,26 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raftgrid_proto::v1::{
-    Ack, Command, CommandReply, HeartbeatRequest, HeartbeatResponse, NextShardsRequest,
-    NextShardsResponse, PollTaskRequest, PollTaskResponse, TaskRow,
+    Ack, BeginChunkRequest, BeginChunkResponse, Command, CommandReply, HeartbeatRequest,
+    HeartbeatResponse, NextShardsRequest, NextShardsResponse, PollTaskRequest, PollTaskResponse,
+    TaskRow,
 };
 use raftgrid_replica::ports::{CallError, ModelQuery, Purpose};
 
 use crate::kv::answer::KvAnswer;
 use crate::kv::queries::KvQuery;
+
+const ADDRESS_PREFIX: &str = "node-";
+
+/// Returns the address at which a replica serves clients.
+pub fn address_of(node: u64) -> String {
+    format!("{ADDRESS_PREFIX}{node}")
+}
+
+/// Undoes `address_of`.
+pub fn node_at(address: &str) -> Option<u64> {
+    address.strip_prefix(ADDRESS_PREFIX)?.parse().ok()
+}
 
 /// The client or worker that made a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,6 +64,13 @@ pub enum Request {
     Model(Box<ModelQuery>),
     /// Uploads model 0, a gradient or another artifact: its purpose and its bytes.
     Upload(Box<(Purpose, Vec<u8>)>),
+    BeginChunk(Box<BeginChunkRequest>),
+    /// Uploads a fragment of a chunk. Only this replica takes it.
+    Fragment {
+        node: u64,
+        chunk: u64,
+        bytes: Vec<u8>,
+    },
     /// Downloads the artifact with this id.
     Download(String),
     Kv(KvQuery),
@@ -69,6 +89,8 @@ impl Request {
             Self::Upload(_) => 7,
             Self::Kv(_) => 8,
             Self::Download(_) => 9,
+            Self::BeginChunk(_) => 10,
+            Self::Fragment { .. } => 11,
         }
     }
 }
@@ -87,6 +109,9 @@ pub enum Response {
     Upload(Result<Box<Ack>, CallError>),
     /// The id of an uploaded artifact that is neither a model nor a gradient.
     Stored(u64),
+    ChunkBegun(Result<Box<BeginChunkResponse>, CallError>),
+    /// Whether the chunk has all its fragments now.
+    FragmentStored(bool),
     Download(Result<Vec<u8>, CallError>),
     Kv(Result<KvAnswer, CallError>),
 }
@@ -120,6 +145,9 @@ impl Response {
             Self::Upload(Ok(ack)) => ack.position << 8 | ack.outcome as u64,
             Self::Upload(result) => error_code(result.as_ref().err()),
             Self::Stored(artifact_id) => *artifact_id,
+            Self::ChunkBegun(Ok(chunk)) => chunk.artifact_id << 8 | u64::from(chunk.is_stored),
+            Self::ChunkBegun(result) => error_code(result.as_ref().err()),
+            Self::FragmentStored(is_chunk_stored) => u64::from(*is_chunk_stored),
             Self::Download(result) => error_code(result.as_ref().err()),
             Self::Kv(result) => error_code(result.as_ref().err()),
         }
@@ -134,7 +162,8 @@ impl Response {
             Self::NextShards(result) => result.as_ref().err(),
             Self::Model(result) => result.as_ref().err(),
             Self::Upload(result) => result.as_ref().err(),
-            Self::Stored(_) => None,
+            Self::Stored(_) | Self::FragmentStored(_) => None,
+            Self::ChunkBegun(result) => result.as_ref().err(),
             Self::Download(result) => result.as_ref().err(),
             Self::Kv(result) => result.as_ref().err(),
         }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raftgrid_base::BoxError;
+use raftgrid_proto::v1::MemberRow;
 use raftgrid_raft_driver::{LogStore, Message};
 use raftgrid_replica::ArtifactSettings;
 use raftgrid_replica::ports::{CallError, Callback};
@@ -13,7 +14,7 @@ use raftgrid_replica::{RecentEvents, ReplicaConfig, SteppedReplica};
 use raftgrid_store::{BootMode, LogReaderImpl, PeerStores, SnapshotStore, Store};
 use slog::Logger;
 
-use crate::calls::Answers;
+use crate::calls::{Answers, address_of};
 use crate::check::log::ObservedLog;
 use crate::clock::SimClock;
 use crate::disk::{Damage, SimDisk};
@@ -206,6 +207,21 @@ impl ReplicaMachine {
         })
     }
 
+    /// Only trainers need the addresses of replicas, to send them fragments.
+    fn members_for_writers(&self, plan: &RunSpec) -> Vec<MemberRow> {
+        let member = |node_id: &u64| MemberRow {
+            node_id: *node_id,
+            client_address: address_of(*node_id),
+            ..MemberRow::default()
+        };
+        match &self.mode {
+            BootMode::Bootstrap { bootstrap_members, .. } if plan.train_jobs > 0 => {
+                bootstrap_members.iter().map(member).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
     fn config(&mut self, plan: &RunSpec) -> ReplicaConfig {
         let driver = raftgrid_raft_driver::Config {
             tick_ms: plan.tick_ms,
@@ -235,8 +251,8 @@ impl ReplicaMachine {
             driver,
             control,
             artifacts_dir: PathBuf::from(BLOBS),
-            members: Vec::new(),
-            client_address: format!("node-{}", self.id),
+            members: self.members_for_writers(plan),
+            client_address: address_of(self.id),
             disk_gauge: Box::new(move || {
                 let free = raftgrid_store::Disk::free_bytes(&disk, Path::new(DATA))?;
                 Ok((free, free < raftgrid_store::limits::LOW_WATER_BYTES))

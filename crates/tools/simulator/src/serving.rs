@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use raftgrid_proto::v1::CommandReply;
+use raftgrid_proto::v1::{CommandReply, TaskRow};
 use raftgrid_replica::Replica;
 use raftgrid_replica::ports::{
     self, CallError, Commands, DataPlane, Freshness, Leader, ModelQuery, Purpose, Reads, Uploaded,
@@ -35,14 +35,7 @@ pub fn serve(live: &LiveProcess, caller: Caller, number: u64, request: Request) 
         ),
         Request::Read(task) => replica.read(
             Freshness::Linearizable,
-            Box::new(move |view| {
-                let read = view.and_then(|view| {
-                    let row = views::task_row(view.rows.as_ref(), &task);
-                    let row = row.map_err(|error| CallError::Internal(error.to_string()))?;
-                    Ok((row.map(Box::new), view.position))
-                });
-                respond(Response::Read(read));
-            }),
+            Box::new(move |view| respond(Response::Read(view.and_then(|it| task_in(&it, &task))))),
         ),
         Request::Heartbeat(request) => replica.heartbeat(
             *request,
@@ -62,15 +55,21 @@ pub fn serve(live: &LiveProcess, caller: Caller, number: u64, request: Request) 
             queries::serve(replica, &live.recent_events, query, Box::new(done));
         }
         Request::Model(query) => {
-            let replica = Arc::clone(replica);
-            return Some(Box::new(move || respond(Response::Model(model(&replica, &query)))));
+            return job(replica, move |it| respond(Response::Model(model(it, &query))));
         }
         Request::Download(id) => {
-            let replica = Arc::clone(replica);
-            return Some(Box::new(move || {
-                let opened = replica.open_artifact(&id);
-                respond(Response::Download(opened.and_then(|mut it| download_all(it.as_mut()))));
-            }));
+            return job(replica, move |it| respond(Response::Download(content(it, &id))));
+        }
+        Request::BeginChunk(request) => {
+            return job(replica, move |replica| {
+                let begun = replica.begin_chunk(&ports::Caller::default(), &request);
+                respond(Response::ChunkBegun(begun.map(Box::new)));
+            });
+        }
+        Request::Fragment { chunk, bytes, .. } => {
+            let done = Box::new(move |uploaded| respond(upload_response(uploaded)));
+            let purpose = Purpose::Fragment { chunk };
+            return job(replica, move |replica| upload_in_chunks(replica, purpose, &bytes, done));
         }
         Request::Upload(upload) => {
             let (purpose, bytes) = *upload;
@@ -81,8 +80,24 @@ pub fn serve(live: &LiveProcess, caller: Caller, number: u64, request: Request) 
     None
 }
 
+fn job(replica: &Arc<Replica>, work: impl FnOnce(&Replica) + Send + 'static) -> Option<Work> {
+    let replica = Arc::clone(replica);
+    Some(Box::new(move || work(&replica)))
+}
+
+/// Returns the bytes that `ArtifactService/Get` sends. Blocks.
+pub fn content(replica: &Replica, artifact: &str) -> Result<Vec<u8>, CallError> {
+    download_all(replica.open_content(artifact)?.as_mut())
+}
+
 fn only_reply(mut replies: Vec<CommandReply>) -> Result<Box<CommandReply>, CallError> {
     replies.pop().map(Box::new).ok_or_else(|| CallError::Internal("no reply".to_owned()))
+}
+
+fn task_in(view: &ports::ReadView, task: &str) -> Result<(Option<Box<TaskRow>>, u64), CallError> {
+    let row = views::task_row(view.rows.as_ref(), task);
+    let row = row.map_err(|error| CallError::Internal(error.to_string()))?;
+    Ok((row.map(Box::new), view.position))
 }
 
 /// Returns the version and the bytes. Blocks.
@@ -97,6 +112,7 @@ fn upload_response(uploaded: Result<Uploaded, CallError>) -> Response {
         Ok(Uploaded::Artifact { artifact_id, .. } | Uploaded::Value { artifact_id, .. }) => {
             Response::Stored(artifact_id)
         }
+        Ok(Uploaded::Fragment { is_chunk_stored }) => Response::FragmentStored(is_chunk_stored),
         Err(error) => Response::Upload(Err(error)),
     }
 }

@@ -6,10 +6,12 @@
 //! send wrong gradients. If the workers are the job's aggregators, it offers its gradients, and
 //! takes updates from the slice ports of the others. The trainer of a pinned shard ends by itself.
 
+mod keeper;
 mod model;
 mod output;
 mod pinned_shard;
 mod shard_state;
+mod state_tree;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -30,7 +32,8 @@ use crate::gradient_push::Push;
 use crate::rng::{Rng, hash_bytes};
 use crate::slice_ports::{Bytes, PortFault, SlicePorts};
 use crate::train_scenario::{Attempt, Payload, TrainScenario};
-use shard_state::{HeldState, ShardState};
+use keeper::Keeper;
+use shard_state::ShardState;
 
 /// How long the replica may hold a poll for shards.
 const POLL_WAIT_MS: u32 = 1_000;
@@ -66,7 +69,7 @@ enum Stage {
     StoreState(Box<Push>),
     Push(Box<Push>),
     /// Adds the state after an earlier step to the ledger, as the worker does.
-    AddState(Box<HeldState>),
+    AddState,
     /// Loads this model, and uploads the output.
     Output {
         version: u64,
@@ -81,7 +84,7 @@ pub struct Trainer {
     scenario: TrainScenario,
     attempt: Attempt,
     shard_state: ShardState,
-    held_state: Option<Box<HeldState>>,
+    keeper: Keeper,
     /// The states before each round since the shard has returned to an elastic job.
     returned_states: BTreeMap<u64, u64>,
     rng: Rng,
@@ -143,7 +146,7 @@ impl Trainer {
         Self {
             attempt: Attempt { epoch: lease.epoch, arguments },
             shard_state: ShardState::default(),
-            held_state: None,
+            keeper: Keeper::default(),
             returned_states: BTreeMap::new(),
             holder: scenario.sums_on_workers.then(|| ports.open(scenario.shards, fault)),
             ports,
@@ -210,7 +213,7 @@ impl Trainer {
         }
         self.maybe_upload_held_state();
         let request = match &self.stage {
-            Stage::AddState(held) => self.add_state_request(held),
+            Stage::AddState => self.add_state_request(now_ms),
             Stage::Init => self.init(),
             Stage::Push(push) => self.push_request(push),
             Stage::StoreState(push) => self.store_state_request(push),
@@ -350,6 +353,9 @@ impl Trainer {
         if self.holder.as_ref().is_some_and(|(_, port)| self.ports.has_died(port)) {
             return self.fail();
         }
+        if matches!(self.stage, Stage::AddState) {
+            return self.add_state_answered(now_ms, response, checks);
+        }
         match response {
             Some(Response::NextShards(Ok(answer))) => {
                 self.steps = answer.steps.iter().cloned().collect();
@@ -404,12 +410,10 @@ impl Trainer {
                 push.state_artifact = artifact_id.to_string();
                 self.stage = Stage::Push(push);
             }
-            Stage::AddState(mut held) => {
-                held.push.state_artifact = artifact_id.to_string();
-                self.stage = Stage::AddState(held);
-            }
             Stage::Output { is_torn, .. } => self.output_stored(artifact_id, is_torn),
-            Stage::Init | Stage::Fetch | Stage::Push(_) => unreachable!("these get an Ack"),
+            Stage::Init | Stage::Fetch | Stage::Push(_) | Stage::AddState => {
+                unreachable!("these get other answers")
+            }
         }
     }
 
@@ -455,7 +459,7 @@ impl Trainer {
             return;
         }
         match std::mem::replace(&mut self.stage, Stage::Fetch) {
-            Stage::Fetch | Stage::StoreState(_) | Stage::AddState(_) | Stage::Output { .. } => {}
+            Stage::Fetch | Stage::StoreState(_) | Stage::AddState | Stage::Output { .. } => {}
             Stage::Init => self.model_acked(ack, checks),
             Stage::Push(push) => self.push_acked(now_ms, &push, ack, checks),
         }

@@ -13,6 +13,16 @@ pub(crate) fn admission_error(error: ClientError) -> ControlPlaneError {
     }
 }
 
+/// Like `control_plane_error`, for a trainer's call. It waits for the upgrade of an older replica.
+pub(crate) fn training_error(error: ClientError) -> ControlPlaneError {
+    match error {
+        ClientError::Unimplemented(why) => ControlPlaneError::Unavailable(format!(
+            "upgrade the replicas: they are older than this worker ({why})"
+        )),
+        other => control_plane_error(other),
+    }
+}
+
 pub(crate) fn control_plane_error(error: ClientError) -> ControlPlaneError {
     let text = error.to_string();
     match error {
@@ -41,4 +51,15 @@ pub(crate) fn control_plane_error(error: ClientError) -> ControlPlaneError {
 
 pub(crate) fn client_error(error: ControlPlaneError) -> ClientError {
     ClientError::Internal(error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_training_waits_for_a_replica_that_lacks_its_call() {
+        assert!(training_error(ClientError::Unimplemented("CommitState".to_owned())).retryable());
+        assert!(!training_error(ClientError::Invalid("shard".to_owned())).retryable());
+    }
 }

@@ -7,7 +7,9 @@ use grpcio::{RpcStatus, RpcStatusCode};
 use raftgrid_aggregation::encoder::EncodeError;
 use raftgrid_aggregation::model_layout;
 use raftgrid_crashpoint::{Point, reach};
-use raftgrid_proto::v1::{Ack, AckOutcome, FailureReason, GradientChunk, RawGradient};
+use raftgrid_proto::v1::{
+    Ack, AckOutcome, FailureReason, GradientChunk, OfferGradientRequest, RawGradient,
+};
 use raftgrid_rpc::status::status;
 use raftgrid_worker::encoding::EncodedGradient;
 use raftgrid_worker::parallel::{SharedFile, blake3_of};
@@ -19,6 +21,7 @@ use crate::parts::Parts;
 use crate::retry::{Caller, retry_until_fenced};
 use crate::source_reader::SourceReader;
 use crate::state_service::StateService;
+use crate::trainer_calls::outdated_package;
 use crate::upload::{Body, Received, compare, sha256_of};
 
 pub(crate) struct GradientService {
@@ -37,9 +40,8 @@ impl GradientService {
         received: Received<GradientChunk>,
     ) -> Result<Ack, RpcStatus> {
         let Received { mut head, body } = received;
-        if !head.offered_digest.is_empty() {
-            // The process adds the state of its shard to an earlier gradient, or has replayed one.
-            return self.send_to_replicas(caller, &head, &(Arc::new(body) as SharedFile));
+        if head.moved.is_some() {
+            return Err(outdated_package());
         }
         let raw = head.raw.take();
         let file: SharedFile = match &raw {
@@ -149,11 +151,13 @@ impl GradientService {
         reach(Point::GradientHeld);
         let cause = match parts.slices.port_with(&holder.token) {
             Ok(port) => {
-                let mut offer =
-                    GradientChunk { holder: Some(port).into(), total_bytes: 0, ..head.clone() };
-                offer.offered_digest = offer.take_blake3();
+                let offer = OfferGradientRequest {
+                    gradient: Some(head.clone()).into(),
+                    holder: Some(port).into(),
+                    ..OfferGradientRequest::default()
+                };
                 let control_plane = parts.control_plane_of(&caller.task);
-                let send = || control_plane.send_gradients(&offer, &mut std::io::empty());
+                let send = || control_plane.offer_gradient(&offer);
                 let ack = retry_until_fenced(caller, &parts.table, send)?;
                 if ack.failure != FailureReason::REASON_UPLOAD_INCOMPLETE {
                     holder.note_offer(head.round, true);

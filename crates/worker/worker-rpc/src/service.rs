@@ -13,7 +13,6 @@ use grpcio::{
     RpcStatus, RpcStatusCode, Server, WriteFlags,
 };
 use raftgrid_aggregation::Source;
-use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::chunk::chunk_buffer;
 use raftgrid_rpc::methods::*;
@@ -27,13 +26,14 @@ use slog::warn;
 use crate::acks::Acks;
 use crate::calls::Calls;
 use crate::gradient_service::GradientService;
-use crate::limits::{PLACE_BYTES_MAX, SHARD_WAIT_MS_MAX, TOKEN_BYTES_MAX};
+use crate::limits::{PLACE_BYTES_MAX, TOKEN_BYTES_MAX};
 use crate::parts::Parts;
 use crate::retry::{Caller, retry_until_fenced, stale};
 use crate::slices::TOKEN_KEY;
 use crate::source_reader::SourceReader;
 use crate::spool::Spools;
 use crate::state_service::StateService;
+use crate::trainer_calls::TrainerCalls;
 use crate::upload::{Received, compare, open_file_of, receive_buffer, receive_stream, sha256_of};
 
 /// The metadata key for files that replace the bytes of a stream (see
@@ -52,6 +52,7 @@ struct TaskApi {
     spools: Spools,
     calls: Calls,
     states: Arc<StateService>,
+    trainers: Arc<TrainerCalls>,
 }
 
 /// The running task API. Dropping it ends all calls.
@@ -78,6 +79,7 @@ impl TaskApiServer {
         let acks = Acks::open(folder).map_err(io_error)?;
         let gradients = GradientService { parts: parts.clone(), acks, states: states.clone() };
         let api = TaskApi {
+            trainers: Arc::new(TrainerCalls { parts: parts.clone(), states: states.clone() }),
             states,
             parts,
             gradients: Arc::new(gradients),
@@ -100,7 +102,6 @@ impl TaskApi {
         let hello = api();
         let result = api();
         let stop = api();
-        let shards = api();
         let model = api();
         let gradients = api();
         let init = api();
@@ -114,18 +115,22 @@ impl TaskApi {
             .client_streaming(&SHOULD_STOP, move |ctx, stream, sink| {
                 stop.answer_now(ctx, stream, sink, should_stop)
             })
-            .client_streaming(&NEXT_SHARDS, move |ctx, stream, sink| {
-                shards.next_shards(ctx, stream, sink)
-            })
+            .client_streaming(&NEXT_SHARDS, api().for_trainer(TrainerCalls::next_shards))
+            .client_streaming(&REJECT_STATE, api().for_trainer(TrainerCalls::reject_state))
+            .client_streaming(&AWAIT_PACE, api().for_trainer(TrainerCalls::await_pace))
+            .client_streaming(&COMPARE_GRADIENT, api().for_trainer(TrainerCalls::compare_gradient))
+            .client_streaming(&COMMIT_STATE, api().for_trainer(TrainerCalls::commit_state))
+            .client_streaming(&STOP_TRAINING, api().for_trainer(TrainerCalls::stop_training))
+            .client_streaming(&REPORT_PROBLEM, api().for_trainer(TrainerCalls::report_problem))
             .duplex(&GET_MODEL, move |ctx, stream, sink| model.get_model(ctx, stream, sink))
             .client_streaming(&SEND_GRADIENTS, move |ctx, stream, sink| {
                 let location = Self::file_location(&ctx);
-                gradients.answer_upload(ctx, (stream, sink), move |api, caller, stream| {
+                gradients.answer_on_thread(ctx, (stream, sink), move |api, caller, stream| {
                     api.send_gradient(caller, stream, location)
                 })
             })
             .client_streaming(&INIT_MODEL, move |ctx, stream, sink| {
-                init.answer_upload(ctx, (stream, sink), Self::send_first_model)
+                init.answer_on_thread(ctx, (stream, sink), Self::send_first_model)
             })
             .client_streaming(&KEEP_STATE, api().for_states(StateService::keep))
             .client_streaming(&AWAIT_STATE, api().for_states(StateService::await_upload))
@@ -138,18 +143,21 @@ impl TaskApi {
         self,
         answer: StateCall<Req, Resp>,
     ) -> impl FnMut(RpcContext<'_>, RequestStream<Req>, ClientStreamingSink<Resp>) + Clone {
-        move |ctx, mut stream, sink| {
-            let caller = self.live_caller(&ctx);
-            let states = self.states.clone();
-            self.calls.spawn(lease_of(&caller), move || {
-                // Dropping the stream before the answer would cancel the call.
-                let response = caller.and_then(|it| answer(&states, &it.task, &mut stream));
-                let sent = match response {
-                    Ok(response) => sink.success(response),
-                    Err(status) => sink.fail(status),
-                };
-                // This fails only if the caller has ended the call.
-                let _ = block_on(sent);
+        move |ctx, stream, sink| {
+            self.answer_on_thread(ctx, (stream, sink), move |api, caller, stream| {
+                answer(&api.states, &caller.task, stream)
+            });
+        }
+    }
+
+    /// Like `for_states`, for a call with one request.
+    fn for_trainer<Req: Send + 'static, Resp: Send + 'static>(
+        self,
+        answer: fn(&TrainerCalls, &Caller, Req) -> Result<Resp, RpcStatus>,
+    ) -> impl FnMut(RpcContext<'_>, RequestStream<Req>, ClientStreamingSink<Resp>) + Clone {
+        move |ctx, stream, sink| {
+            self.answer_on_thread(ctx, (stream, sink), move |api, caller, stream| {
+                answer(&api.trainers, caller, block_on(read_single(stream))?)
             });
         }
     }
@@ -206,40 +214,6 @@ impl TaskApi {
         ctx.spawn(answer_single(self.live_caller(&ctx), (stream, sink), serve).map(drop));
     }
 
-    fn next_shards(
-        &self,
-        ctx: RpcContext<'_>,
-        mut stream: RequestStream<NextShardsRequest>,
-        sink: ClientStreamingSink<NextShardsResponse>,
-    ) {
-        let api = self.clone();
-        let caller = self.live_caller(&ctx);
-        self.calls.spawn(lease_of(&caller), move || {
-            let answer = caller.and_then(|caller| {
-                let mut request = block_on(read_single(&mut stream))?;
-                request.set_job_id(caller.task.job_id.clone());
-                request.set_task_id(caller.task.task_id.clone());
-                request.set_lease_epoch(caller.task.epoch);
-                request.set_wait_ms(request.get_wait_ms().min(SHARD_WAIT_MS_MAX));
-                let control_plane = api.parts.control_plane_of(&caller.task);
-                let response = retry_until_fenced(&caller, &api.parts.table, || {
-                    control_plane.next_shards(&request)
-                })?;
-                if !request.awaits_pace {
-                    note_steps(&caller.task, &response);
-                    api.states.note_steps(&caller.task, &response);
-                }
-                Ok(response)
-            });
-            let sent = match answer {
-                Ok(response) => sink.success(response),
-                Err(status) => sink.fail(status),
-            };
-            // This fails only if the caller has ended the call.
-            let _ = block_on(sent);
-        });
-    }
-
     fn get_model(
         &self,
         ctx: RpcContext<'_>,
@@ -270,23 +244,23 @@ impl TaskApi {
     }
 
     /// Runs `answer` on a thread of its own.
-    fn answer_upload<Chunk: Send + 'static>(
+    fn answer_on_thread<Req: Send + 'static, Resp: Send + 'static>(
         &self,
         ctx: RpcContext<'_>,
-        (mut stream, sink): (RequestStream<Chunk>, ClientStreamingSink<Ack>),
-        answer: impl FnOnce(&Self, &Caller, &mut RequestStream<Chunk>) -> Result<Ack, RpcStatus>
+        (mut stream, sink): (RequestStream<Req>, ClientStreamingSink<Resp>),
+        answer: impl FnOnce(&Self, &Caller, &mut RequestStream<Req>) -> Result<Resp, RpcStatus>
         + Send
         + 'static,
     ) {
         let api = self.clone();
         let caller = self.live_caller(&ctx);
         self.calls.spawn(lease_of(&caller), move || {
+            // Dropping the stream before the answer would cancel the call.
             let sent = match caller.and_then(|caller| answer(&api, &caller, &mut stream)) {
-                Ok(ack) => sink.success(ack),
+                Ok(response) => sink.success(response),
                 Err(status) => sink.fail(status),
             };
-            // This fails only if the caller has ended the call. It then sends the gradient again,
-            // and the ledger recognises the digest.
+            // This fails only if the caller has ended the call. Each call is safe to repeat.
             let _ = block_on(sent);
         });
     }
@@ -331,22 +305,6 @@ impl TaskApi {
 
 fn lease_of(caller: &Result<Caller, RpcStatus>) -> Option<LeaseId> {
     caller.as_ref().ok().map(|caller| caller.task.lease())
-}
-
-/// Call it before the process gets these steps.
-fn note_steps(task: &TaskContext, response: &NextShardsResponse) {
-    let steps = response.steps.iter().chain(response.step_after_end.as_ref());
-    for step in
-        steps.flat_map(|step| step.get_donor().replay.iter().chain(&step.replay).chain([step]))
-    {
-        task.note_step(step);
-    }
-    if let Some(holder) = &task.holder {
-        holder.note_steps(response);
-    }
-    if !response.get_steps().is_empty() {
-        reach(Point::ShardsTaken);
-    }
 }
 
 fn describe_task(task: &TaskContext, _: HelloRequest) -> Result<HelloResponse, RpcStatus> {

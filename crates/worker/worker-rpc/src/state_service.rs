@@ -153,7 +153,10 @@ impl StateService {
     }
 
     fn keeper(&self, task: &Arc<TaskContext>) -> Result<Arc<Keeper>, RpcStatus> {
-        self.port.keepers().start(task, &self.control_plane, &self.logger).map_err(not_kept)
+        let keepers = self.port.keepers();
+        keepers
+            .start(task, &self.control_plane, &self.table.transfers, &self.logger)
+            .map_err(not_kept)
     }
 }
 
@@ -181,7 +184,8 @@ mod tests {
         let server = SliceServer::new(address, no_replica, TaskTable::new(), other.clone());
         let task = Arc::new(TaskContext::default());
         let logger = Logger::root(slog::Discard, slog::o!());
-        let keeper = server.keepers().start(&task, &control_plane, &logger).unwrap();
+        let keeper =
+            server.keepers().start(&task, &control_plane, &Arc::default(), &logger).unwrap();
         let port = server.port_with(&keeper.token).unwrap();
         let id = StateId { next_round: 3, digest: vec![1], ..StateId::default() };
         let fetch = |port: &SlicePort, id: &StateId| {

@@ -72,7 +72,6 @@ upload_chunk!(InitModelChunk, None, describe_model);
 
 fn describe_gradient(head: &mut GradientChunk, task: &TaskContext) {
     head.set_worker_id(task.node_id.clone());
-    head.clear_holder();
     head.clear_state_holder();
     head.clear_model_blake3();
 }
@@ -206,7 +205,7 @@ pub(crate) fn receive_buffer(
 ) -> Result<Received<GradientChunk>, RpcStatus> {
     let head = receive_head(stream, task)?;
     // Without it, the worker would keep bytes that the process can change.
-    if !head.has_raw() || !head.offered_digest.is_empty() {
+    if !head.has_raw() {
         return Err(invalid("raw", "must describe the values in a file"));
     }
     if !head.data.is_empty() || block_on(stream.try_next()).map_err(broken)?.is_some() {

@@ -187,9 +187,8 @@ class WorkerdBackend:
         if time.monotonic() > self._steps_expire_s:
             self._steps.clear()  # a trainer that has joined may have taken some
         while not self._steps:
-            response = self._ask_for_steps(
-                NEXT_SHARDS_WAIT_MS, distrusts_state=self._distrusts_state
-            )
+            method = "RejectState" if self._distrusts_state else "NextShards"
+            response = self._ask_for_steps(NEXT_SHARDS_WAIT_MS, method)
             if response.has_model and response.pins_shards != self._pins_shards:
                 raise ScriptRefused(
                     "only a job whose first model came from raftgrid.Run can use it, and it must: "
@@ -216,17 +215,14 @@ class WorkerdBackend:
             time.sleep(RETRY_FIRST_S)  # workerd may answer without waiting
         return self._steps.popleft()
 
-    def _ask_for_steps(self, wait_ms: int, **fields: Any) -> ml_pb2.NextShardsResponse:
-        job_id = self.info.job_id
-        task_id = self.info.task_id
-        request = ml_pb2.NextShardsRequest(
-            job_id=job_id, task_id=task_id, wait_ms=wait_ms, **fields
-        )
+    def _ask_for_steps(self, wait_ms: int, method: str = "NextShards") -> Any:
+        return self._call_ml(method, ml_pb2.NextShardsRequest(wait_ms=wait_ms), wait_ms)
+
+    def _call_ml(self, method: str, request: Any, wait_ms: int = 0) -> Any:
+        """Makes a small call of MLWorkerService, which the server may hold for `wait_ms`."""
+        call = getattr(self._ml, method)
         timeout = wait_ms / 1000 + UNARY_TIMEOUT_S
-        return self._call(
-            "NextShards",
-            lambda: self._ml.NextShards(request, timeout=timeout, metadata=self._metadata),
-        )
+        return self._call(method, lambda: call(request, timeout=timeout, metadata=self._metadata))
 
     def get_model(self, version: int | None, model_id: bytes) -> tuple[int, Buffer]:
         corrupt = 0
@@ -301,7 +297,7 @@ class WorkerdBackend:
         self._stored_here.pop(name.shard, None)
         if not self._give_to_worker(name, state, is_final=False):
             artifact = self.put_state(state, name.shard)
-            self._name_state(name, artifact, is_final=False)
+            self._commit_state(name, artifact, is_final=False)
             self._stored_here[name.shard] = artifact
 
     def keep_final_state(self, name: StateId, state: Snapshot | None) -> None:
@@ -309,7 +305,7 @@ class WorkerdBackend:
             is_kept = self._give_to_worker(name, state, is_final=True)
             self._final_stored_here = "" if is_kept else self.put_state(state, name.shard)
         if self._final_stored_here:
-            self._name_state(name, self._final_stored_here, is_final=True)
+            self._commit_state(name, self._final_stored_here, is_final=True)
         elif state is None:
             # Only the worker has the bytes, so this process can't store them in its place.
             self._call("KeepState", partial(self._send_state, name, Snapshot([]), is_final=True))
@@ -341,15 +337,12 @@ class WorkerdBackend:
                 raise
             send([state])
 
-    def _name_state(self, name: StateId, artifact: str, is_final: bool) -> None:
+    def _commit_state(self, name: StateId, artifact: str, is_final: bool) -> None:
         if name.digest:
-            self._send_again(
-                name.next_round - 1,
-                name.shard,
-                name.digest,
-                shard_state_artifact=artifact,
-                is_final_state=is_final,
+            request = ml_pb2.CommitStateRequest(
+                id=_id_message(name), artifact=artifact, is_final=is_final
             )
+            self._call_ml("CommitState", request)
 
     def await_state(self, shard: int) -> str:
         return self._stored_here.get(shard) or self._await_upload(shard, is_final=False)
@@ -390,22 +383,19 @@ class WorkerdBackend:
         return any((each.round, each.shard) == (step.round, step.shard) for each in steps)
 
     def await_pace(self, round: int) -> bytes:
+        request = ml_pb2.AwaitPaceRequest(round=round, wait_ms=NEXT_SHARDS_WAIT_MS)
         while True:
-            response = self._ask_for_steps(NEXT_SHARDS_WAIT_MS, awaits_pace=True, round=round)
-            if response.pace or response.finished:
-                return response.pace
+            response = self._call_ml("AwaitPace", request, request.wait_ms)
+            if response.pace or response.is_round_over:
+                return bytes(response.pace)
             time.sleep(RETRY_FIRST_S)  # workerd may answer without waiting
 
     def send_digest(self, round: int, shard: int, digest: bytes, sketch: bytes) -> None:
         fingerprint = platform_fingerprint() if self._pins_shards else b""
-        self._send_again(round, shard, digest, sketch=sketch, platform_fingerprint=fingerprint)
-
-    def _send_again(self, round: int, shard: int, digest: bytes, **fields: Any) -> None:
-        chunk = ml_pb2.GradientChunk(round=round, shard=shard, offered_digest=digest, **fields)
-        self._call(
-            "SendGradients",
-            lambda: self._send_one_chunk(chunk, timeout=UNARY_TIMEOUT_S, metadata=self._metadata),
+        request = ml_pb2.CompareGradientRequest(
+            round=round, shard=shard, blake3=digest, sketch=sketch, platform_fingerprint=fingerprint
         )
+        self._call_ml("CompareGradient", request)
 
     def _client(self, shard: int = 0) -> Client:
         """Returns the client for artifacts, which don't go through workerd. The first shard that
@@ -554,14 +544,16 @@ class WorkerdBackend:
 
     def stop(self) -> None:
         self._steps.clear()
-        self._ask_for_steps(0, stop=True)
+        self._call_ml("StopTraining", ml_pb2.StopTrainingRequest())
+        self._ask_for_steps(0)  # the worker learns that no other trainer needs its states
 
     def report_refusal(self, reason: str) -> None:
-        self._ask_for_steps(0, problem=ml_pb2.ScriptProblem(refusal=_for_report(reason)))
+        problem = ml_pb2.ScriptProblem(refusal=_for_report(reason))
+        self._call_ml("ReportProblem", ml_pb2.ReportProblemRequest(problem=problem))
 
     def report_nondeterministic(self, operation: str) -> None:
         problem = ml_pb2.ScriptProblem(nondeterministic_operation=_for_report(operation))
-        self._ask_for_steps(0, problem=problem)
+        self._call_ml("ReportProblem", ml_pb2.ReportProblemRequest(problem=problem))
 
     def is_paused(self) -> bool:
         return self._ask_for_steps(0).phase == "JOB_PAUSED"

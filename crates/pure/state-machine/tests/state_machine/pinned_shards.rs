@@ -250,3 +250,48 @@ fn a_shard_moves_once_and_its_old_trainer_no_longer_counts() {
     training.end(0, TaskStatus::FAILED);
     assert_eq!(training.phase(), JobPhase::JOB_RUNNING);
 }
+
+/// Submits a training with one shard, and returns the outcome of its first model.
+fn first_model(world: &mut World, mode: TrainMode, pins_shards: bool) -> Outcome {
+    world.ok(submit_job(spec_with(mode)));
+    let epoch = world.assign(&trainer(JOB, 0), NODES[0]);
+    let artifact = world.begin(JOB, "model", "m0");
+    let Kind::commit_model(model) = model_0(JOB, epoch, artifact, "m0") else { unreachable!() };
+    world.run(Kind::commit_model(CommitModel { pins_shards, ..model })).outcome
+}
+
+fn spec_with(mode: TrainMode) -> JobSpec {
+    let mut spec = train_spec(JOB);
+    spec.set_train(TrainSpec { shards: 1, trainers: 1, rounds: 9, mode, ..TrainSpec::default() });
+    spec
+}
+
+#[test]
+fn the_mode_of_the_first_model_is_recorded_in_the_spec_or_by_the_upgrade() {
+    for is_upgraded in [false, true] {
+        let mut world = World::with_nodes();
+        if is_upgraded {
+            world.raise_version();
+        }
+        let mode = |world: &World| world.job(JOB).get_spec().get_train().mode;
+        assert_eq!(first_model(&mut world, TrainMode::TRAIN_MODE_UNKNOWN, true), Outcome::OK);
+        assert_eq!(mode(&world) == TrainMode::TRAIN_MODE_PINNED, is_upgraded);
+        world.raise_version();
+        assert_eq!(mode(&world), TrainMode::TRAIN_MODE_PINNED);
+        world.must(submit_job(spec_with(TrainMode::TRAIN_MODE_UNKNOWN)), Outcome::EXISTING);
+    }
+}
+
+#[test]
+fn a_first_model_must_have_the_mode_that_the_spec_names() {
+    for (mode, pins_shards, expected) in [
+        (TrainMode::TRAIN_MODE_FREE, false, Outcome::OK),
+        (TrainMode::TRAIN_MODE_FREE, true, Outcome::INVALID),
+        (TrainMode::TRAIN_MODE_PINNED, false, Outcome::INVALID),
+        (TrainMode::TRAIN_MODE_PINNED, true, Outcome::OK),
+    ] {
+        let mut world = World::with_nodes();
+        world.raise_version();
+        assert_eq!(first_model(&mut world, mode, pins_shards), expected, "{mode:?}");
+    }
+}

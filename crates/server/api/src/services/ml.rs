@@ -6,6 +6,7 @@ use raftgrid_proto::limits::{
 };
 use std::sync::Arc;
 
+use futures::channel::oneshot;
 use protobuf::Message;
 use raftgrid_proto::v1::*;
 use raftgrid_replica::ports::{
@@ -31,11 +32,25 @@ pub(crate) fn register(router: Router) -> Router {
         .server_streaming(&methods::GET_MODEL, get_model)
         .client_streaming(&methods::SEND_GRADIENTS, send_gradients)
         .client_streaming(&methods::INIT_MODEL, init_model)
-        .unary_adjusted(
-            &methods::NEXT_SHARDS,
-            |request| request.wait_ms = request.wait_ms.min(limits::FORWARDED_POLL_WAIT_MS_MAX),
-            next_shards,
-        )
+        .local(&methods::OFFER_GRADIENT, offer_gradient)
+        .local(&methods::COMPARE_GRADIENT, compare_gradient)
+        .local(&methods::COMMIT_STATE, commit_state)
+        .unary_adjusted(&methods::NEXT_SHARDS, |it| shorten(&mut it.wait_ms), next_shards)
+        .unary_adjusted(&methods::REJECT_STATE, |it| shorten(&mut it.wait_ms), reject_state)
+        .unary_adjusted(&methods::AWAIT_PACE, |it| shorten(&mut it.wait_ms), await_pace)
+        .unary(&methods::STOP_TRAINING, stop_training)
+        .unary(&methods::REPORT_PROBLEM, report_problem)
+}
+
+/// Limits the wait of a poll that is forwarded.
+fn shorten(wait_ms: &mut u32) {
+    *wait_ms = (*wait_ms).min(limits::FORWARDED_POLL_WAIT_MS_MAX);
+}
+
+/// The answer to a request with a `moved` field. The worker retries, so its training loses nothing.
+fn outdated_worker() -> Failure {
+    let why = "upgrade this worker: it is older than the replicas, and its training waits";
+    Failure::Unavailable(why.to_owned())
 }
 
 /// Returns the field of the request, or the metadata if the field is empty.
@@ -85,57 +100,9 @@ async fn get_model(
 
 impl UploadChunk for GradientChunk {
     fn head(&mut self, context: &Context) -> Answer<UploadHead> {
-        check_gradient_head(self)?;
-        let weight = self.get_weight();
-        if !weight.is_finite() || weight < 0.0 {
-            return Err(invalid("weight", "must be a finite number and not negative"));
-        }
         // Legacy clients send neither lease nor offset nor checksum.
         let checked = self.get_lease_epoch() != 0 || self.get_crc32c() != 0;
-        let weight = match weight {
-            _ if self.get_no_data() => 0.0,
-            0.0 => 1.0,
-            weight => weight,
-        };
-        let description = GradientDescription {
-            weight_bits: weight.to_bits(),
-            metrics_json: String::from_utf8(self.take_metrics_json())
-                .map_err(|why| invalid("metrics_json", why))?,
-            shard_state_artifact: self.take_shard_state_artifact(),
-            platform_fingerprint: self.take_platform_fingerprint(),
-            // Without its unknown fields, which would stay in the ledger.
-            rows: self
-                .rows
-                .take()
-                .map(|span| RowSpan { unknown_fields: Default::default(), ..span })
-                .into(),
-            replayed_rounds: self.replayed_rounds,
-            compute_ms: self.compute_ms,
-            repeated_ms: self.repeated_ms,
-            state_holder: self.state_holder.take().into(),
-            state_blake3: self.take_state_blake3(),
-            is_final_state: self.is_final_state,
-            batches: self.batches.take().into(),
-            needs_main: self.needs_main,
-            delay: self.delay,
-            sync_message: self.take_sync_message(),
-            sketch: self.take_sketch(),
-            skipped: self.skipped,
-            model_blake3: self.take_model_blake3(),
-            ..GradientDescription::default()
-        };
-        let meta = GradientMeta {
-            job_id: self.take_job_id(),
-            worker_id: or_metadata(self.take_worker_id(), &context.node_id),
-            round: self.get_round(),
-            shard: self.get_shard(),
-            task_id: or_metadata(self.take_task_id(), &context.task_id),
-            lease_epoch: self.get_lease_epoch(),
-            description,
-            blake3: optional_digest("blake3", &self.blake3)?,
-            offered_digest: optional_digest("offered_digest", &self.offered_digest)?,
-            holder: self.holder.take(),
-        };
+        let meta = gradient_meta(self, context)?;
         Ok(UploadHead {
             purpose: Purpose::Gradient(Box::new(meta)),
             total_bytes: (self.get_total_bytes() > 0).then_some(self.get_total_bytes()),
@@ -161,8 +128,63 @@ impl UploadChunk for GradientChunk {
     }
 }
 
+/// Takes the description out of the first chunk of a gradient.
+fn gradient_meta(chunk: &mut GradientChunk, context: &Context) -> Answer<GradientMeta> {
+    check_gradient_head(chunk)?;
+    let weight = chunk.get_weight();
+    if !weight.is_finite() || weight < 0.0 {
+        return Err(invalid("weight", "must be a finite number and not negative"));
+    }
+    let weight = match weight {
+        _ if chunk.get_no_data() => 0.0,
+        0.0 => 1.0,
+        weight => weight,
+    };
+    let description = GradientDescription {
+        weight_bits: weight.to_bits(),
+        metrics_json: String::from_utf8(chunk.take_metrics_json())
+            .map_err(|why| invalid("metrics_json", why))?,
+        shard_state_artifact: chunk.take_shard_state_artifact(),
+        platform_fingerprint: chunk.take_platform_fingerprint(),
+        // Without its unknown fields, which would stay in the ledger.
+        rows: chunk
+            .rows
+            .take()
+            .map(|span| RowSpan { unknown_fields: Default::default(), ..span })
+            .into(),
+        replayed_rounds: chunk.replayed_rounds,
+        compute_ms: chunk.compute_ms,
+        repeated_ms: chunk.repeated_ms,
+        state_holder: chunk.state_holder.take().into(),
+        state_blake3: chunk.take_state_blake3(),
+        batches: chunk.batches.take().into(),
+        needs_main: chunk.needs_main,
+        delay: chunk.delay,
+        sync_message: chunk.take_sync_message(),
+        sketch: chunk.take_sketch(),
+        skipped: chunk.skipped,
+        model_blake3: chunk.take_model_blake3(),
+        ..GradientDescription::default()
+    };
+    Ok(GradientMeta {
+        job_id: chunk.take_job_id(),
+        worker_id: or_metadata(chunk.take_worker_id(), &context.node_id),
+        round: chunk.get_round(),
+        shard: chunk.get_shard(),
+        task_id: or_metadata(chunk.take_task_id(), &context.task_id),
+        lease_epoch: chunk.get_lease_epoch(),
+        description,
+        blake3: optional_digest("blake3", &chunk.blake3)?,
+        offered_digest: None,
+        holder: None,
+    })
+}
+
 /// Checks the names and sizes in the first chunk of a gradient.
 fn check_gradient_head(chunk: &GradientChunk) -> Answer<()> {
+    if chunk.moved.is_some() {
+        return Err(outdated_worker());
+    }
     validate::optional_name("job_id", chunk.get_job_id())?;
     validate::optional_name("worker_id", chunk.get_worker_id())?;
     validate::optional_name("task_id", chunk.get_task_id())?;
@@ -172,7 +194,6 @@ fn check_gradient_head(chunk: &GradientChunk) -> Answer<()> {
         chunk.get_platform_fingerprint().len(),
         PLATFORM_FINGERPRINT_BYTES_MAX,
     )?;
-    validate::size("holder", chunk.get_holder().compute_size() as usize, SLICE_PORT_BYTES_MAX)?;
     validate::size("sync_message", chunk.sync_message.len(), SYNC_MESSAGE_BYTES_MAX)?;
     validate::size("sketch", chunk.get_sketch().len(), SKETCH_BYTES_MAX)?;
     optional_digest("model_blake3", &chunk.model_blake3)?;
@@ -251,9 +272,9 @@ fn to_ack(received: Received) -> Answer<Ack> {
             }
             Ok(ack)
         }
-        Received::Stored(Uploaded::Artifact { .. } | Uploaded::Value { .. }) => Err(Failure::from(
-            CallError::Internal("the replica stored a gradient as something else".to_owned()),
-        )),
+        Received::Stored(_) => Err(Failure::from(CallError::Internal(
+            "the replica stored a gradient as something else".to_owned(),
+        ))),
     }
 }
 
@@ -275,34 +296,150 @@ async fn init_model(
     (stream, answer)
 }
 
+async fn offer_gradient(
+    core: Arc<Core>,
+    context: Context,
+    mut request: OfferGradientRequest,
+) -> Answer<Ack> {
+    let holder = request.holder.take().ok_or_else(|| invalid("holder", "must be set"))?;
+    validate::size("holder", holder.compute_size() as usize, SLICE_PORT_BYTES_MAX)?;
+    let meta = gradient_meta(request.mut_gradient(), &context)?;
+    enter_digest(&core, context, GradientMeta { holder: Some(holder), ..meta }).await
+}
+
+async fn compare_gradient(
+    core: Arc<Core>,
+    context: Context,
+    request: CompareGradientRequest,
+) -> Answer<Ack> {
+    let mut result = GradientChunk {
+        job_id: request.job_id,
+        task_id: request.task_id,
+        lease_epoch: request.lease_epoch,
+        round: request.round,
+        shard: request.shard,
+        blake3: request.blake3,
+        sketch: request.sketch,
+        platform_fingerprint: request.platform_fingerprint,
+        ..GradientChunk::default()
+    };
+    let meta = gradient_meta(&mut result, &context)?;
+    enter_digest(&core, context, meta).await
+}
+
+/// In the log, a state is a part of its gradient's description.
+async fn commit_state(
+    core: Arc<Core>,
+    context: Context,
+    mut request: CommitStateRequest,
+) -> Answer<Ack> {
+    validate::name("artifact", &request.artifact)?;
+    let id = request.take_id();
+    let round = id.next_round.checked_sub(1).ok_or_else(|| invalid("id", "must follow a step"))?;
+    let mut gradient = GradientChunk {
+        job_id: request.job_id,
+        task_id: request.task_id,
+        lease_epoch: request.lease_epoch,
+        round,
+        shard: id.shard,
+        blake3: id.digest,
+        shard_state_artifact: request.artifact,
+        ..GradientChunk::default()
+    };
+    let mut meta = gradient_meta(&mut gradient, &context)?;
+    meta.description.is_final_state = request.is_final;
+    enter_digest(&core, context, meta).await
+}
+
+/// Enters a gradient into the ledger without its bytes.
+async fn enter_digest(core: &Core, context: Context, mut meta: GradientMeta) -> Answer<Ack> {
+    if meta.lease_epoch == 0 {
+        return Err(invalid("lease_epoch", "must be set"));
+    }
+    meta.offered_digest = Some(meta.blake3.take().ok_or_else(|| invalid("blake3", "must be set"))?);
+    let _permit = core.uploads.admit()?;
+    let bytes = core.ports.bytes.clone();
+    let (sender, entered) = oneshot::channel();
+    let enter = move || {
+        let purpose = Purpose::Gradient(Box::new(meta));
+        let upload = bytes.begin_upload(&context.caller, purpose, None, None);
+        upload.map(|upload| upload.finish(None, Box::new(|outcome| drop(sender.send(outcome)))))
+    };
+    core.data_pool.run(enter).await??;
+    to_ack(Received::Stored(entered.await.unwrap_or(Err(CallError::Unknown))?))
+}
+
+/// Returns the id of the calling trainer's task.
+fn trainer_of(task_id: String, context: &Context) -> Answer<String> {
+    let task_id = or_metadata(task_id, &context.task_id);
+    validate::name("task_id", &task_id)?;
+    Ok(task_id)
+}
+
+fn checked_poll(request: NextShardsRequest, context: &Context) -> Answer<NextShardsRequest> {
+    if request.moved.is_some() {
+        return Err(outdated_worker());
+    }
+    Ok(NextShardsRequest { task_id: trainer_of(request.task_id, context)?, ..request })
+}
+
 async fn next_shards(
     core: Arc<Core>,
     context: Context,
-    mut request: NextShardsRequest,
+    request: NextShardsRequest,
 ) -> Answer<NextShardsResponse> {
-    let task_id = or_metadata(request.take_task_id(), &context.task_id);
-    validate::name("task_id", &task_id)?;
-    let epoch = request.lease_epoch;
-    let mut commands = Vec::new();
-    if let Some(problem) = request.problem.take() {
-        validate::size(
-            "problem",
-            problem.compute_size() as usize,
-            limits::SCRIPT_PROBLEM_BYTES_MAX,
-        )?;
-        let problem = Some(problem).into();
-        let report =
-            ReportProblem { task_id: task_id.clone(), epoch, problem, ..Default::default() };
-        commands.push(Command_oneof_kind::report_problem(report));
-    }
-    if request.stop {
-        let stop = StopJob { task_id: task_id.clone(), epoch, ..StopJob::default() };
-        commands.push(Command_oneof_kind::stop_job(stop));
-    }
-    for command in commands {
-        let reply = propose(&core, &context, "", command).await?;
-        read_at(&core, reply.position).await?;
-    }
-    request.set_task_id(task_id);
+    let request = checked_poll(request, &context)?;
     ask(|done| core.ports.leader.next_shards(request, done)).await
+}
+
+async fn reject_state(
+    core: Arc<Core>,
+    context: Context,
+    request: NextShardsRequest,
+) -> Answer<NextShardsResponse> {
+    let request = checked_poll(request, &context)?;
+    ask(|done| core.ports.leader.reject_state(request, done)).await
+}
+
+async fn await_pace(
+    core: Arc<Core>,
+    context: Context,
+    request: AwaitPaceRequest,
+) -> Answer<AwaitPaceResponse> {
+    let request = AwaitPaceRequest { task_id: trainer_of(request.task_id, &context)?, ..request };
+    ask(|done| core.ports.leader.await_pace(request, done)).await
+}
+
+async fn stop_training(
+    core: Arc<Core>,
+    context: Context,
+    request: StopTrainingRequest,
+) -> Answer<StopTrainingResponse> {
+    let task_id = trainer_of(request.task_id, &context)?;
+    let stop = StopJob { task_id, epoch: request.lease_epoch, ..StopJob::default() };
+    apply(&core, &context, Command_oneof_kind::stop_job(stop)).await?;
+    Ok(StopTrainingResponse::new())
+}
+
+async fn report_problem(
+    core: Arc<Core>,
+    context: Context,
+    request: ReportProblemRequest,
+) -> Answer<ReportProblemResponse> {
+    let problem_bytes = request.get_problem().compute_size() as usize;
+    validate::size("problem", problem_bytes, limits::SCRIPT_PROBLEM_BYTES_MAX)?;
+    let report = ReportProblem {
+        task_id: trainer_of(request.task_id, &context)?,
+        epoch: request.lease_epoch,
+        problem: request.problem,
+        ..ReportProblem::default()
+    };
+    apply(&core, &context, Command_oneof_kind::report_problem(report)).await?;
+    Ok(ReportProblemResponse::new())
+}
+
+/// Returns when this replica has applied the command, so that the trainer's next poll sees it.
+async fn apply(core: &Core, context: &Context, command: Command_oneof_kind) -> Answer<()> {
+    let reply = propose(core, context, "", command).await?;
+    read_at(core, reply.position).await.map(drop)
 }

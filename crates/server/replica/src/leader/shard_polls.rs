@@ -1,4 +1,4 @@
-//! The long polls with which trainers ask for shards.
+//! The long polls with which trainers ask for shards, and for the pace of a round.
 //!
 //! A poll reads the rows. If there is nothing to return, it waits until a relevant row changes and
 //! reads again.
@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use raftgrid_os::clock::Clock;
 use raftgrid_proto::v1::{
-    Command, Command_oneof_kind, JobRow, NextShardsRequest, NextShardsResponse, TaskRow,
-    TrainerReady,
+    AwaitPaceRequest, AwaitPaceResponse, Command, Command_oneof_kind, JobRow, NextShardsRequest,
+    NextShardsResponse, TaskRow, TrainerReady,
 };
 use raftgrid_state_machine::watched::Watched;
 use raftgrid_state_machine::{Rows, Table, keys, views};
@@ -30,6 +30,13 @@ pub(crate) struct ShardPolls {
     pub clock: Arc<dyn Clock>,
 }
 
+/// The trainer that polls, and how long it waits.
+struct Poll {
+    task_id: String,
+    epoch: u64,
+    deadline_ms: u64,
+}
+
 impl ShardPolls {
     /// Implements `ports::Leader::next_shards`.
     pub(crate) fn next_shards(
@@ -37,50 +44,88 @@ impl ShardPolls {
         request: NextShardsRequest,
         done: Callback<NextShardsResponse>,
     ) {
-        let deadline = self.clock.monotonic_ms() + u64::from(request.wait_ms.min(POLL_WAIT_MS_MAX));
-        self.next_shards_until(request, deadline, done);
+        self.poll_steps(request, false, done);
     }
 
-    fn next_shards_until(
+    /// Implements `ports::Leader::reject_state`.
+    pub(crate) fn reject_state(
         self: &Arc<Self>,
         request: NextShardsRequest,
-        deadline: u64,
         done: Callback<NextShardsResponse>,
     ) {
+        self.poll_steps(request, true, done);
+    }
+
+    /// Implements `ports::Leader::await_pace`.
+    pub(crate) fn await_pace(
+        self: &Arc<Self>,
+        request: AwaitPaceRequest,
+        done: Callback<AwaitPaceResponse>,
+    ) {
+        let round = request.round;
+        let poll = self.begin(request.task_id, request.lease_epoch, request.wait_ms);
+        self.poll(poll, move |rows, _, job| pace_of(rows, job, round), done);
+    }
+
+    fn poll_steps(
+        self: &Arc<Self>,
+        request: NextShardsRequest,
+        distrusts_state: bool,
+        done: Callback<NextShardsResponse>,
+    ) {
+        let attempt = Attempt { epoch: request.lease_epoch, distrusts_state };
+        let poll = self.begin(request.task_id, request.lease_epoch, request.wait_ms);
+        self.poll(poll, move |rows, task, job| shards_for(rows, task, job, attempt), done);
+    }
+
+    fn begin(&self, task_id: String, epoch: u64, wait_ms: u32) -> Poll {
+        let deadline_ms = self.clock.monotonic_ms() + u64::from(wait_ms.min(POLL_WAIT_MS_MAX));
+        Poll { task_id, epoch, deadline_ms }
+    }
+
+    /// Calls `find` after each relevant change, until its response is ready or the time is over.
+    fn poll<T: Default + Send + 'static>(
+        self: &Arc<Self>,
+        poll: Poll,
+        find: impl Fn(&dyn Rows, &TaskRow, &JobRow) -> Result<Found<T>, CallError> + Send + 'static,
+        done: Callback<T>,
+    ) {
         let (rows, position) = self.views.view();
-        let found = match self.find_shards(rows.as_ref(), position, &request) {
+        let found = match self.trainer(rows.as_ref(), position, &poll) {
+            Ok(Some((task, job))) => find(rows.as_ref(), &task, &job),
+            Ok(None) => Ok(Found::nothing(vec![(Table::Task, Vec::new())])),
+            Err(error) => Err(error),
+        };
+        let found = match found {
             Ok(found) => found,
             Err(error) => return done(Err(error)),
         };
         let now = self.clock.monotonic_ms();
-        if found.ready || now >= deadline {
+        if found.ready || now >= poll.deadline_ms {
             return done(Ok(found.response));
         }
         let polls = self.clone();
-        self.change_feed.wait_for_change(
-            position,
-            Some(found.watched),
-            Duration::from_millis(deadline - now),
-            Box::new(move |_| polls.next_shards_until(request, deadline, done)),
-        );
+        let wait = Duration::from_millis(poll.deadline_ms - now);
+        let again = Box::new(move |_| polls.poll(poll, find, done));
+        self.change_feed.wait_for_change(position, Some(found.watched), wait, again);
     }
 
-    fn find_shards(
+    /// Returns the rows of the trainer, or `None` if this replica has not applied its lease yet.
+    fn trainer(
         &self,
         rows: &dyn Rows,
         position: u64,
-        request: &NextShardsRequest,
-    ) -> Result<ShardsFound, CallError> {
-        let task = views::task_row(rows, &request.task_id)?;
-        let open = task.as_ref().is_some_and(|row| row.open_epoch == request.lease_epoch);
-        if !open && request.lease_epoch > position {
-            // This replica has not applied the assignment yet.
-            return Ok(ShardsFound::nothing(vec![(Table::Task, Vec::new())]));
+        poll: &Poll,
+    ) -> Result<Option<(TaskRow, JobRow)>, CallError> {
+        let task = views::task_row(rows, &poll.task_id)?;
+        let open = task.as_ref().is_some_and(|row| row.open_epoch == poll.epoch);
+        if !open && poll.epoch > position {
+            return Ok(None);
         }
         let Some(task) = task.filter(|_| open) else {
             return Err(CallError::StaleLease(format!(
                 "task {} is no longer leased with epoch {}",
-                request.task_id, request.lease_epoch
+                poll.task_id, poll.epoch
             )));
         };
         let job_id = task.get_task().job_id.clone();
@@ -88,17 +133,14 @@ impl ShardPolls {
             return Err(CallError::NotFound(format!("job {job_id} does not exist")));
         };
         if !task.ready {
-            self.report_ready(request);
+            self.report_ready(poll);
         }
-        shards_for(rows, &task, &job, request)
+        Ok(Some((task, job)))
     }
 
-    fn report_ready(&self, request: &NextShardsRequest) {
-        let ready = TrainerReady {
-            task_id: request.task_id.clone(),
-            epoch: request.lease_epoch,
-            ..Default::default()
-        };
+    fn report_ready(&self, poll: &Poll) {
+        let ready =
+            TrainerReady { task_id: poll.task_id.clone(), epoch: poll.epoch, ..Default::default() };
         let mut command = Command::new();
         command.kind = Some(Command_oneof_kind::trainer_ready(ready));
         // If the proposal is lost, the next poll repeats it.
@@ -139,15 +181,15 @@ impl ShardPolls {
     }
 }
 
-struct ShardsFound {
-    response: NextShardsResponse,
+struct Found<T> {
+    response: T,
     ready: bool,
     watched: Watched,
 }
 
-impl ShardsFound {
+impl<T: Default> Found<T> {
     fn nothing(watched: Watched) -> Self {
-        Self { response: NextShardsResponse::new(), ready: false, watched }
+        Self { response: T::default(), ready: false, watched }
     }
 }
 
@@ -155,12 +197,8 @@ fn shards_for(
     rows: &dyn Rows,
     task: &TaskRow,
     row: &JobRow,
-    request: &NextShardsRequest,
-) -> Result<ShardsFound, CallError> {
-    if request.awaits_pace {
-        return pace_of(rows, row, request.round);
-    }
-    let attempt = Attempt { epoch: request.lease_epoch, distrusts_state: request.distrusts_state };
+    attempt: Attempt,
+) -> Result<Found<NextShardsResponse>, CallError> {
     let response = next_steps(rows, task, row, attempt)?;
     let ready = response.finished || response.must_restart || !response.steps.is_empty();
     let watched = vec![
@@ -169,15 +207,19 @@ fn shards_for(
         (Table::Job, keys::number(row.sequence)),
         (Table::Task, keys::number(task.sequence)),
     ];
-    Ok(ShardsFound { response, ready, watched })
+    Ok(Found { response, ready, watched })
 }
 
-/// The response has only the pace. It is `finished` if the round will get none.
-fn pace_of(rows: &dyn Rows, job: &JobRow, round: u64) -> Result<ShardsFound, CallError> {
-    let pace = views::round_of(rows, job.sequence, round)?.unwrap_or_default().pace;
-    let finished = job.get_job().rounds_committed > round || !job.get_job().phase.has_work_left();
-    let ready = finished || !pace.is_empty();
-    let response = NextShardsResponse { pace, finished, ..NextShardsResponse::default() };
-    let watched = vec![(Table::Round, keys::pair(job.sequence, round))];
-    Ok(ShardsFound { response, ready, watched })
+fn pace_of(
+    rows: &dyn Rows,
+    row: &JobRow,
+    round: u64,
+) -> Result<Found<AwaitPaceResponse>, CallError> {
+    let pace = views::round_of(rows, row.sequence, round)?.unwrap_or_default().pace;
+    let job = row.get_job();
+    let is_round_over = job.rounds_committed > round || !job.phase.has_work_left();
+    let ready = is_round_over || !pace.is_empty();
+    let response = AwaitPaceResponse { pace, is_round_over, ..AwaitPaceResponse::default() };
+    let watched = vec![(Table::Round, keys::pair(row.sequence, round))];
+    Ok(Found { response, ready, watched })
 }

@@ -19,7 +19,7 @@ use crate::training::gradient_target::{GradientTarget, guard_limits, is_ahead, s
 use crate::training::holder_probe::probe;
 use crate::training::uploads::Uploads;
 
-/// A call of `SendGradients`. Its bytes are on this disk.
+/// A gradient on its way into the ledger. Its bytes are on this disk, unless only its digest came.
 pub(crate) struct Gradient {
     uploads: Uploads,
     caller: Caller,

@@ -14,7 +14,7 @@ use raftgrid_state_machine::{Rows, RowsError, may_hold, views};
 pub struct Attempt {
     /// Of its lease.
     pub epoch: u64,
-    /// See `NextShardsRequest`.
+    /// It has called `RejectState`.
     pub distrusts_state: bool,
 }
 

@@ -33,6 +33,10 @@ pub struct AckedGradient {
 pub struct Training {
     acks: BTreeMap<Pair, AckedGradient>,
     new_acks: Vec<AckedGradient>,
+    /// The chunks that were acknowledged since they were checked last.
+    pub new_chunks: Vec<u64>,
+    /// How many states have become trees since then.
+    pub new_trees: u64,
     /// Jobs for which a gradient with NaN was sent. Two refusals for a shard end a job, so there is
     /// only one per job.
     pub not_finite: BTreeSet<String>,

@@ -5,21 +5,13 @@
 use raftgrid_proto::v1::ShardStep;
 use raftgrid_replica::ports::{ArtifactMeta, Purpose};
 
+use super::state_tree::UNCHANGED;
 use super::{Stage, Trainer};
 use crate::calls::Request;
 use crate::gradient_push::Push;
 
 /// A trainer stores the state after this share of its steps, per mille. It replays the others.
 const STORED_SHARE: u64 = 500;
-
-/// Its worker begins to upload an earlier state before this share of the calls, per mille.
-const LATE_UPLOAD_SHARE: u64 = 100;
-
-/// A state that the worker holds, and the accepted gradient that it follows.
-pub(super) struct HeldState {
-    pub(super) push: Push,
-    value: u64,
-}
 
 /// The state of a shard, on its way to the trainer's next step.
 #[derive(Clone, Copy, Default)]
@@ -52,6 +44,7 @@ impl Trainer {
     }
 
     pub(super) fn receive_state(&mut self, bytes: &[u8]) {
+        let bytes = bytes.strip_prefix(UNCHANGED).unwrap_or(bytes);
         let bytes = bytes.try_into().expect("a state has eight bytes");
         self.shard_state.value = u64::from_le_bytes(bytes);
         self.shard_state.is_downloaded = true;
@@ -76,57 +69,18 @@ impl Trainer {
         Stage::Push(push)
     }
 
-    /// Holds the state after a gradient that counts, unless an older one waits for its upload.
-    pub(super) fn hold_state(&mut self, push: &Push) {
-        if push.replayed_rounds > 0 && self.held_state.is_none() {
-            let value = self.state_after_step(push.shard);
-            let push = Push {
-                state_artifact: String::new(),
-                replayed_rounds: 0,
-                is_offer: true,
-                ..push.clone()
-            };
-            self.held_state = Some(Box::new(HeldState { push, value }));
-        }
-    }
-
-    pub(super) fn maybe_upload_held_state(&mut self) {
-        let is_between_steps = matches!(self.stage, Stage::Fetch);
-        let is_due = |_: &mut _| is_between_steps && self.rng.chance(LATE_UPLOAD_SHARE);
-        if let Some(held) = self.held_state.take_if(is_due) {
-            self.stage = Stage::AddState(held);
-        }
-    }
-
-    /// Uploads the state, and then sends the digest of its gradient again.
-    pub(super) fn add_state_request(&self, held: &HeldState) -> Request {
-        if held.push.state_artifact.is_empty() {
-            return Self::upload_request(&held.push, held.value);
-        }
-        let mut request = self.push_request(&held.push);
-        if let Request::Upload(upload) = &mut request
-            && let Purpose::Gradient(meta) = &mut upload.0
-        {
-            meta.holder = None;
-        }
-        request
-    }
-
+    /// Uploads the state as one file, as the SDK does with a small one.
     pub(super) fn store_state_request(&self, push: &Push) -> Request {
-        Self::upload_request(push, self.state_after_step(push.shard))
-    }
-
-    fn upload_request(push: &Push, value: u64) -> Request {
         let meta = ArtifactMeta {
             job_id: push.job.clone(),
             kind: "shard-state".to_owned(),
             ..ArtifactMeta::default()
         };
-        let bytes = value.to_le_bytes().to_vec();
+        let bytes = self.state_after_step(push.shard).to_le_bytes().to_vec();
         Request::Upload(Box::new((Purpose::Artifact(meta), bytes)))
     }
 
-    fn state_after_step(&self, shard: u32) -> u64 {
+    pub(super) fn state_after_step(&self, shard: u32) -> u64 {
         self.scenario.next_state(self.shard_state.value, shard, self.attempt)
     }
 }

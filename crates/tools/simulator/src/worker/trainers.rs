@@ -54,8 +54,8 @@ impl Worker {
                 self.trainers.get_mut(&lease).and_then(|it| it.wake(now, compute_ms, checks));
             self.note_exit(now, &lease);
             if let Some(request) = request {
-                let timeout_ms =
-                    if matches!(request, Request::Upload(_)) { UPLOAD_MS } else { CALL_MS };
+                let is_upload = matches!(request, Request::Upload(_) | Request::Fragment { .. });
+                let timeout_ms = if is_upload { UPLOAD_MS } else { CALL_MS };
                 self.call_any_replica(
                     now + timeout_ms,
                     Pending::Trainer(lease),
@@ -79,12 +79,12 @@ impl Worker {
     ) {
         self.ask(deadline, pending, request, nodes, calls);
         let is_redirected = self.rng.chance(500);
-        let node = self.rng.pick(nodes);
-        if is_redirected
-            && let Some(ask) = calls.last_mut()
-            && let Some(node) = node
-        {
-            ask.node = *node;
+        let random = self.rng.pick(nodes).filter(|_| is_redirected);
+        if let Some(ask) = calls.last_mut() {
+            ask.node = match ask.request {
+                Request::Fragment { node, .. } => node,
+                _ => random.copied().unwrap_or(ask.node),
+            };
         }
     }
 

@@ -13,8 +13,12 @@ use crate::check::state::States;
 /// How long it may take, in microseconds.
 const EMPTYING_US: u64 = 120_000_000;
 
-/// Tables that have rows only for jobs, tasks and schedules.
-const TABLES: [Table; 23] = [
+/// How much longer it may take while chunks are left. Those of a dead writer expire after ten
+/// minutes, and the leader tries again after ten more.
+const CHUNK_EXPIRY_US: u64 = 20 * 60 * 1_000_000;
+
+/// Tables that have rows only for jobs, tasks, schedules and chunks.
+const TABLES: [Table; 25] = [
     Table::Task,
     Table::TaskById,
     Table::TaskByStatus,
@@ -38,6 +42,8 @@ const TABLES: [Table; 23] = [
     Table::Retention,
     Table::ArtifactByJob,
     Table::ArtifactReference,
+    Table::ChunkByDigest,
+    Table::Hold,
 ];
 
 impl World {
@@ -66,7 +72,9 @@ impl World {
                 return true;
             }
         };
-        if left.is_empty() || late {
+        let awaits_expiry = self.now_us <= self.emptying_until_us + CHUNK_EXPIRY_US
+            && has_expiring_chunk(view.rows.as_ref()).unwrap_or(false);
+        if left.is_empty() || (late && !awaits_expiry) {
             let broken = States::invariants(leader, view.rows.as_ref());
             broken.into_iter().for_each(|line| self.checks.add_violation(line));
             if let Some(first) = left.first() {
@@ -101,6 +109,15 @@ fn rows_left(rows: &dyn Rows) -> Result<Vec<String>, RowsError> {
         true
     })?;
     Ok(left)
+}
+
+fn has_expiring_chunk(rows: &dyn Rows) -> Result<bool, RowsError> {
+    let mut is_found = false;
+    views::artifact_rows(rows, |row| {
+        is_found = row.has_chunk() && row.expires_ms != 0;
+        !is_found
+    })?;
+    Ok(is_found)
 }
 
 /// Commands that delete the schedules, the jobs, the uploads, and the ended tasks without a job.

@@ -2,7 +2,7 @@
 
 use raftgrid_proto::v1::{HeartbeatRequest, HeartbeatResponse, Lease};
 use raftgrid_raft_driver::Message;
-use raftgrid_replica::ports::CallError;
+use raftgrid_replica::ports::{CallError, Purpose};
 use raftgrid_state_machine::views;
 use raftgrid_store::PeerStoreStatus;
 
@@ -168,7 +168,7 @@ impl World {
         }
         self.count(match request {
             Request::Heartbeat(_) => "late hello",
-            Request::Upload(_) => "late upload",
+            Request::Upload(_) | Request::BeginChunk(_) | Request::Fragment { .. } => "late upload",
             Request::Command(_)
             | Request::Read(_)
             | Request::Poll(_)
@@ -195,6 +195,11 @@ impl World {
         request: Request,
     ) {
         self.note("call", [node, caller.number(), number, request.code()]);
+        match &request {
+            Request::Fragment { .. } => self.count("fragment sent straight"),
+            Request::Upload(upload) if is_chunk(&upload.0) => self.count("chunk relayed"),
+            _ => {}
+        }
         let listening = self.nodes.get(&node).is_some_and(|machine| machine.live.is_some());
         if !listening {
             let response = refused(&request);
@@ -311,11 +316,15 @@ fn wrongly_renewed(answer: &HeartbeatResponse, lease: &Lease) -> Option<String> 
         .then(|| format!("1: the lease {epoch} of {task} was renewed after it was over"))
 }
 
+fn is_chunk(purpose: &Purpose) -> bool {
+    matches!(purpose, Purpose::Artifact(meta) if meta.chunk.is_some())
+}
+
 fn may_be_late(request: &Request) -> bool {
     match request {
-        Request::Command(command) => command.has_report_result(),
+        Request::Command(command) => command.has_report_result() || command.has_commit_tree(),
         Request::Heartbeat(heartbeat) => heartbeat.incarnation == 0,
-        Request::Upload(_) => true,
+        Request::Upload(_) | Request::BeginChunk(_) | Request::Fragment { .. } => true,
         Request::Read(_)
         | Request::Poll(_)
         | Request::NextShards(_)
@@ -340,7 +349,8 @@ fn refused(request: &Request) -> Response {
         Request::Poll(_) => Response::Poll(Err(gone())),
         Request::NextShards(_) => Response::NextShards(Err(gone())),
         Request::Model(_) => Response::Model(Err(gone())),
-        Request::Upload(_) => Response::Upload(Err(gone())),
+        Request::Upload(_) | Request::Fragment { .. } => Response::Upload(Err(gone())),
+        Request::BeginChunk(_) => Response::ChunkBegun(Err(gone())),
         Request::Download(_) => Response::Download(Err(gone())),
         Request::Kv(_) => Response::Kv(Err(gone())),
     }

@@ -8,16 +8,18 @@ use parking_lot::Mutex;
 use raftgrid_fragments::footer::{FIXED_BYTES, Footer};
 use raftgrid_fragments::{file_number, placement};
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState};
-use raftgrid_replica::ports::DataPlane;
+use raftgrid_replica::Replica;
+use raftgrid_replica::ports::{CallError, DataPlane};
 use raftgrid_state_machine::{has_files, views};
 
 use super::World;
 use crate::check::training::AckedGradient;
 use crate::check::violation::Violation;
-use crate::digest::are_bytes_of;
+use crate::digest::{are_bytes_of, blake3};
 use crate::disk::{Crash, SimDisk};
 use crate::node::BLOBS;
 use crate::ports::download_all;
+use crate::serving::content;
 
 /// State of the final reads, in which every running replica reads all artifacts.
 #[derive(Debug, Default)]
@@ -33,8 +35,16 @@ pub(super) type Reading = Arc<Mutex<Readings>>;
 const READING_US: u64 = 120_000_000;
 
 impl World {
-    /// Checks each gradient when its Ack arrives.
+    /// Checks each gradient and each chunk when its acknowledgement arrives.
     pub(super) fn check_acks(&mut self) {
+        for _ in 0..std::mem::take(&mut self.checks.training.new_trees) {
+            self.count("state stored as a tree");
+        }
+        for chunk in std::mem::take(&mut self.checks.training.new_chunks) {
+            if let Err(what) = self.check_chunk(chunk) {
+                self.checks.add_violation(format!("chunk {chunk} was acknowledged: {what}"));
+            }
+        }
         for acked in self.checks.training.take_new_acks() {
             self.count("gradient acknowledged");
             if !self.healing {
@@ -43,6 +53,18 @@ impl World {
             if let Err(what) = self.check_ack(&acked) {
                 self.checks.add_violation(what);
             }
+        }
+    }
+
+    /// Another writer may have let go of the chunk since, and the replica that has answered may be
+    /// down. So it checks only a chunk that the newest running replica has.
+    fn check_chunk(&self, chunk: u64) -> Result<(), Violation> {
+        let up = self.nodes.values().filter_map(|machine| machine.live.as_ref());
+        let newest = up.map(|live| live.stepped.replica.view()).max_by_key(|view| view.position);
+        let Some(view) = newest else { return Ok(()) };
+        match views::artifact_row(view.rows.as_ref(), chunk)? {
+            Some(row) if row.state == ArtifactState::ARTIFACT_COMMITTED => self.check_copies(&row),
+            Some(_) | None => Ok(()),
         }
     }
 
@@ -176,16 +198,10 @@ impl World {
             let replica = Arc::clone(&live.stepped.replica);
             let read = move || {
                 for row in rows {
-                    let name = row.artifact_id.to_string();
-                    let read = replica
-                        .open_artifact(&name)
-                        .and_then(|mut download| download_all(download.as_mut()));
-                    let right = read.as_ref().is_ok_and(|bytes| are_bytes_of(&row, bytes));
-                    if !right {
-                        let why =
-                            read.err().map_or("other bytes".to_owned(), |error| error.to_string());
+                    if let Err(why) = read_back(&replica, &row) {
+                        let ArtifactRow { kind, artifact_id, .. } = row;
                         let what =
-                            format!("{} {name} can't be read on node {node}: {why}", row.kind);
+                            format!("{kind} {artifact_id} can't be read on node {node}: {why}");
                         reading.lock().failed.push(what);
                     }
                 }
@@ -222,6 +238,14 @@ impl World {
         readings.failed.iter().for_each(|what| self.checks.add_violation(what.clone()));
         true
     }
+}
+
+/// Reads the stored bytes of an artifact, and the content of a tree. Blocks.
+fn read_back(replica: &Replica, row: &ArtifactRow) -> Result<(), CallError> {
+    let id = row.artifact_id.to_string();
+    let is_right = are_bytes_of(row, &download_all(replica.open_artifact(&id)?.as_mut())?)
+        && (!row.is_tree || row.content_blake3 == blake3(&content(replica, &id)?));
+    if is_right { Ok(()) } else { Err(CallError::Internal("other bytes".to_owned())) }
 }
 
 /// Returns whether the disk would have the whole artifact after a loss of power.

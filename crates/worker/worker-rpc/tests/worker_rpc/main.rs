@@ -43,6 +43,7 @@ struct Script {
     models: Vec<(InitModelChunk, Vec<u8>)>,
     shards: VecDeque<Result<NextShardsResponse, ControlPlaneError>>,
     asked_shards: Vec<NextShardsRequest>,
+    committed_states: Vec<CommitStateRequest>,
     model: Vec<u8>,
     model_fetches: usize,
     /// Where the next streams of the model break.
@@ -128,6 +129,10 @@ impl ControlPlane for FakeControlPlane {
             script.asked_shards.push(request.clone());
             script.shards.pop_front().unwrap_or_else(|| Ok(NextShardsResponse::new()))
         })
+    }
+    fn commit_state(&self, request: &CommitStateRequest) -> Result<Ack, ControlPlaneError> {
+        self.change(|script| script.committed_states.push(request.clone()));
+        Ok(Ack::new())
     }
     fn fetch_model(
         &self,
@@ -591,6 +596,16 @@ fn an_incomplete_model_is_fetched_again_and_a_wrong_one_is_never_served() {
         task.fence();
         assert_eq!(reason(&reading.join().expect("no panic")), FailureReason::REASON_STALE_LEASE);
     });
+}
+
+#[test]
+fn a_state_is_committed_with_the_lease_of_the_caller_s_token() {
+    let fixture = fixture();
+    let task_id = "another".to_owned();
+    let request = CommitStateRequest { task_id, lease_epoch: 1, ..Default::default() };
+    fixture.client.unary_call(&COMMIT_STATE.method, &request, with_token("secret")).expect("sent");
+    let sent = fixture.control_plane.change(|script| script.committed_states.remove(0));
+    assert_eq!((sent.get_job_id(), sent.get_task_id(), sent.lease_epoch), ("digits", "task-7", 77));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The bytes of a state. Most of them stay in the temporary files that its trainer has written.
 
 use std::fs::File;
-use std::io::{self, BufReader, Read, Seek, SeekFrom};
+use std::io::{self, BufReader, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -79,27 +79,33 @@ impl StateFile {
         Ok(())
     }
 
-    pub(super) fn reader(&self, offset: u64) -> impl Read + Seek {
-        Reader { state: self, offset, is_wanted: &|| true }
+    pub(super) fn range_lengths(&self) -> impl Iterator<Item = u64> {
+        self.ranges.iter().map(|range| range.length)
     }
 
-    /// Returns a reader from the start, which fails as soon as `is_wanted` returns false.
-    pub(super) fn reader_while<'a>(&'a self, is_wanted: &'a dyn Fn() -> bool) -> impl Read + Seek {
-        Reader { state: self, offset: 0, is_wanted }
+    /// Fills `buffer` from the range with this position. `offset` counts from that range's start.
+    pub(super) fn read_range(
+        &self,
+        range: usize,
+        offset: u64,
+        buffer: &mut [u8],
+    ) -> io::Result<()> {
+        let Range { file, start, .. } = &self.ranges[range];
+        file.read_exact_at(buffer, start + offset)
+    }
+
+    pub(super) fn reader(&self, offset: u64) -> impl Read {
+        Reader { state: self, offset }
     }
 }
 
 struct Reader<'a> {
     state: &'a StateFile,
     offset: u64,
-    is_wanted: &'a dyn Fn() -> bool,
 }
 
 impl Read for Reader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if !(self.is_wanted)() {
-            return Err(io::Error::other("another state is more urgent"));
-        }
         let mut skipped = self.offset;
         for range in &self.state.ranges {
             if skipped < range.length {
@@ -111,18 +117,6 @@ impl Read for Reader<'_> {
             skipped -= range.length;
         }
         Ok(0)
-    }
-}
-
-impl Seek for Reader<'_> {
-    fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
-        let offset = match position {
-            SeekFrom::Start(offset) => Some(offset),
-            SeekFrom::End(distance) => self.state.total_bytes().checked_add_signed(distance),
-            SeekFrom::Current(distance) => self.offset.checked_add_signed(distance),
-        };
-        self.offset = offset.ok_or(io::ErrorKind::InvalidInput)?;
-        Ok(self.offset)
     }
 }
 

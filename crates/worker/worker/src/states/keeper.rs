@@ -5,12 +5,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
-use raftgrid_proto::limits::{CHUNK_BYTES_MAX, STATE_CHUNK_PAUSE_MS};
-use raftgrid_proto::v1::{AwaitStateRequest, GetStateRequest, GradientChunk, StateChunk, StateId};
+use raftgrid_proto::limits::{CHUNK_BYTES_MAX, SMALL_STATE_BYTES_MAX, STATE_CHUNK_PAUSE_MS};
+use raftgrid_proto::v1::{
+    AwaitStateRequest, CommitStateRequest, GetStateRequest, HoldPurpose, Holder, StateChunk,
+    StateId,
+};
+use raftgrid_trees::{Link, Priority, TransferError, Transfers, Writer};
 use slog::{Logger, warn};
 
 use super::file::StateFile;
-use super::queue::{Queue, State, Upload};
+use super::queue::{self, Queue, Upload};
+use super::tree;
 use crate::control_plane::{ControlPlane, ControlPlaneError};
 use crate::limits::{SLICE_QUIET_MS, STATE_LINGER_MS, STATE_POLL_MS};
 use crate::random::random_token;
@@ -18,9 +23,11 @@ use crate::table::TaskContext;
 
 const POLL: Duration = Duration::from_millis(STATE_POLL_MS);
 
+type State = queue::State<StateFile>;
+
 #[derive(Default)]
 struct Shared {
-    queue: Queue,
+    queue: Queue<StateFile>,
     /// Uploads slow down during the sync of this round.
     syncing_round: Option<u64>,
     /// Other workers may fetch sums from this one after its own sync has ended.
@@ -41,6 +48,7 @@ pub struct Keeper {
     pub token: String,
     pub(super) task: Arc<TaskContext>,
     control_plane: Arc<dyn ControlPlane>,
+    transfers: Arc<Transfers>,
     logger: Logger,
     shared: Mutex<Shared>,
     changed: Condvar,
@@ -50,6 +58,7 @@ impl Keeper {
     pub(super) fn new(
         task: Arc<TaskContext>,
         control_plane: Arc<dyn ControlPlane>,
+        transfers: Arc<Transfers>,
         logger: Logger,
     ) -> Self {
         let token = random_token();
@@ -57,6 +66,7 @@ impl Keeper {
             token,
             task,
             control_plane,
+            transfers,
             logger,
             shared: Mutex::default(),
             changed: Condvar::new(),
@@ -152,7 +162,7 @@ impl Keeper {
             let Some(state) = self.next_upload() else { continue };
             let result = self.store(&state);
             if let Err(error) = &result {
-                if !self.is_wanted(&state) {
+                if !self.is_wanted(&state) || self.task.is_fenced() {
                     continue;
                 }
                 warn!(self.logger, "the state of a shard isn't stored";
@@ -197,32 +207,40 @@ impl Keeper {
         if id.digest.is_empty() {
             return Ok(artifact);
         }
-        let again = GradientChunk {
+        let request = CommitStateRequest {
             job_id: task.job_id.clone(),
             task_id: task.task_id.clone(),
-            worker_id: task.node_id.clone(),
             lease_epoch: task.epoch,
-            round: id.next_round.saturating_sub(1),
-            shard: id.shard,
-            offered_digest: id.digest.clone(),
-            shard_state_artifact: artifact.clone(),
-            is_final_state: state.is_final,
-            ..GradientChunk::default()
+            id: Some(id.clone()).into(),
+            artifact: artifact.clone(),
+            is_final: state.is_final,
+            ..CommitStateRequest::default()
         };
-        self.retry(|| self.control_plane.send_gradients(&again, &mut io::empty()))?;
+        self.retry(|| self.control_plane.commit_state(&request))?;
         Ok(artifact)
     }
 
     fn upload(&self, state: &State) -> Result<String, ControlPlaneError> {
         self.yield_to_sync();
-        let is_wanted = || self.is_wanted(state);
-        let mut body = state.file.reader_while(&is_wanted);
-        let job_id = &self.task.job_id;
-        let pause = || self.yield_to_sync();
-        let artifact = self.control_plane.put_state(job_id, state.id.shard, &mut body, &pause)?;
-        // The artifact has the digest of the bytes that were read, also of damaged ones.
-        state.file.verify().map_err(|error| ControlPlaneError::Internal(error.to_string()))?;
-        Ok(artifact)
+        // A pause before each call would delay a small state for much longer than it uses the link.
+        let is_large = state.file.total_bytes() > SMALL_STATE_BYTES_MAX;
+        let pace = |_bytes| {
+            if is_large {
+                self.yield_to_sync();
+            }
+            let goes_on = self.is_wanted(state) && !self.task.is_fenced();
+            if goes_on { Ok(()) } else { Err(TransferError::Cancelled) }
+        };
+        let store = self.control_plane.store();
+        let link =
+            Link { transfers: &self.transfers, store, priority: Priority::States, pace: &pace };
+        let holder = Holder {
+            task_id: self.task.task_id.clone(),
+            lease_epoch: self.task.epoch,
+            purpose: HoldPurpose::HOLD_STATES,
+            ..Holder::default()
+        };
+        Ok(tree::store(&Writer { link, holder, is_private: false }, &state.file)?)
     }
 
     fn is_wanted(&self, state: &State) -> bool {

@@ -5,16 +5,20 @@
 mod file;
 mod keeper;
 mod queue;
+mod tree;
 
 use std::io;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use raftgrid_trees::Transfers;
 use sha2::{Digest, Sha256};
 use slog::Logger;
 
 pub use file::StateFile;
 pub use keeper::Keeper;
+pub use queue::{Queue, State, Upload};
+pub use tree::tree_of;
 
 use crate::control_plane::{ControlPlane, control_plane_of};
 use crate::holder::Holder;
@@ -33,6 +37,7 @@ impl Keepers {
         self: &Arc<Self>,
         task: &Arc<TaskContext>,
         control_plane: &Arc<dyn ControlPlane>,
+        transfers: &Arc<Transfers>,
         logger: &Logger,
     ) -> io::Result<Arc<Keeper>> {
         let mut all = self.all.lock();
@@ -43,7 +48,8 @@ impl Keepers {
         let earlier = all.iter().rev().filter(|keeper| keeper.task.task_id == task.task_id);
         earlier.skip(1).for_each(|keeper| keeper.dismiss());
         let control_plane = control_plane_of(control_plane, &task.lease());
-        let keeper = Arc::new(Keeper::new(task.clone(), control_plane, logger.clone()));
+        let keeper = Keeper::new(task.clone(), control_plane, transfers.clone(), logger.clone());
+        let keeper = Arc::new(keeper);
         let keepers = self.clone();
         let running = keeper.clone();
         std::thread::Builder::new().name("states".to_owned()).spawn(move || {

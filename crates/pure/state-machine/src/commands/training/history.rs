@@ -10,6 +10,7 @@ use raftgrid_proto::v1::{ArtifactRow, ArtifactState, JobRow, UsageRow};
 use super::{kept_rounds, round_retention};
 use crate::commands::access::group_quotas;
 use crate::commands::artifacts::artifact_deletion::SHARD_STATE_KIND;
+use crate::commands::artifacts::holds;
 use crate::error::Fault;
 use crate::limits::{
     CHAIN_CHECKPOINT_SIZES, FREE_SHARE_OF_QUOTA, HISTORY_RELEASES_PER_COMMIT,
@@ -120,8 +121,11 @@ fn unclaimed_bytes(machine: &Machine<'_>, job_row: &JobRow) -> Result<u64, Fault
             row.kind == SHARD_STATE_KIND && row.expires_ms != 0 && row.names.is_empty();
         let is_begun = row.state == ArtifactState::ARTIFACT_BEGUN && !row.has_lineage();
         if is_unnamed_state || is_begun {
-            bytes += row.total_bytes;
+            bytes += row.content_bytes();
         }
+    }
+    for task_id in &job_row.get_job().task_ids {
+        bytes += holds::state_bytes(machine, task_id)?;
     }
     Ok(bytes)
 }

@@ -334,7 +334,7 @@ fn stored_bytes(machine: &Machine<'_>, job_row: &JobRow, rounds: &[u64]) -> Resu
     while let Some(id) = open.pop() {
         match seen.insert(id).then(|| read::artifact(&machine.rows, id)).transpose()?.flatten() {
             Some(row) if row.has_lineage() => open.extend(lineage_inputs(row.get_lineage())),
-            Some(row) => bytes = bytes.saturating_add(row.total_bytes),
+            Some(row) => bytes = bytes.saturating_add(row.content_bytes()),
             None => {}
         }
     }

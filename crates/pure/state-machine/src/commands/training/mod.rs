@@ -16,6 +16,7 @@ pub(crate) mod hyperparameters;
 pub(crate) mod init_role;
 pub(crate) mod kept_rounds;
 pub(crate) mod models;
+pub(crate) mod modes;
 pub(crate) mod offers;
 pub(crate) mod origins;
 mod pinned_shards;

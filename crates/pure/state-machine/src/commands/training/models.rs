@@ -17,8 +17,8 @@ use super::hyperparameters::{check_combine, check_optimizer};
 use super::rounds::{record_fingerprint, train_job};
 use super::trainers::trainer_of;
 use super::{
-    archive, confirmations, curves, disputes, elastic, goodput, kept_rounds, offers, origins,
-    pinned_shards, round_times, rounds, shard_states, skipped_steps, verifications,
+    archive, confirmations, curves, disputes, elastic, goodput, kept_rounds, modes, offers,
+    origins, pinned_shards, round_times, rounds, shard_states, skipped_steps, verifications,
 };
 use crate::commands::access::group_quotas;
 use crate::commands::artifacts::artifact_deletion::{self, UPDATE_KIND};
@@ -167,7 +167,7 @@ fn commit_first(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: J
     check_combine("combine", command.get_combine())?;
     set_combine(&mut job_row, command)?;
     pinned_shards::check(&job_row, command)?;
-    job_row.mut_job().pins_shards = command.pins_shards;
+    modes::begin(machine, &mut job_row, command.pins_shards)?;
     let model = commit_uploaded(machine, command)?;
     record_fingerprint(
         &mut job_row,

@@ -164,7 +164,7 @@ fn delete_artifact(
     let job = job_row.get_job();
     let is_needed =
         [&job.model_artifact, &job.optimizer_state_artifact].contains(&&artifact_id.to_string());
-    let bytes = row.total_bytes;
+    let bytes = row.content_bytes();
     if row.state == ArtifactState::ARTIFACT_COMMITTED
         && row.job_sequence == job_row.sequence
         && !is_needed

@@ -133,7 +133,8 @@ fn name_later(row: &mut ContributionRow, round: u64, again: &GradientDescription
 pub(super) fn total_bytes(machine: &Machine<'_>, rows: &[ContributionRow]) -> Result<u64, Fault> {
     let mut bytes = 0;
     for artifact_id in rows.iter().filter_map(|row| parse_number(row.newest_state().artifact)) {
-        bytes += read::artifact(&machine.rows, artifact_id)?.map_or(0, |state| state.total_bytes);
+        let state = read::artifact(&machine.rows, artifact_id)?;
+        bytes += state.map_or(0, |state| state.content_bytes());
     }
     Ok(bytes)
 }
