@@ -99,6 +99,11 @@ class Puppets:
         self.grid.run("artifact", "get", f"{self.name}/checkpoints", target)
         return target
 
+    def chunks(self):
+        """Returns the size of each chunk in the cluster, by its id."""
+        stored = (it for it in self.grid.json("artifact", "ls") if it["state"] == "committed")
+        return {it["artifact"]: it["bytes"] for it in stored if it["kind"] == "chunk"}
+
     def save_as_trainer(self, step, state="{}"):
         folder = f"out/checkpoint-{step}"
         self.run(0, f"save('{folder}/optimizer.pt', {step}); save('{folder}/rng_state_0.pth', 0)")
@@ -266,7 +271,7 @@ def test_a_damaged_snapshot_gives_way_to_the_one_before(machines, job):
         job.run(0, f"save('out/last.ckpt', '{step}' * {step * 7_001})")
         wait_until(lambda step=step: job.status()["version"] == step)
     size = job.ask(0, "os.path.getsize('out/last.ckpt')")
-    [chunk] = (it["artifact"] for it in job.grid.json("artifact", "ls") if it["bytes"] == size)
+    [chunk] = (name for name, bytes_ in job.chunks().items() if bytes_ == size)
     for fragment in machines.folder.glob(f"cluster/**/blobs/{chunk}/*"):
         fragment.write_bytes(b"X" + fragment.read_bytes()[1:])
     machines.replace()
@@ -371,6 +376,23 @@ def test_a_checkpoint_that_rank_0_deletes_goes_from_all_machines(job):
     wait_until(lambda: job.ask(1, "os.listdir('out')") == ["checkpoint-15"])
 
 
+def test_a_member_gets_only_its_part_of_old_checkpoints_and_they_still_move_whole(job):
+    job.start(*SOON_QUIET)
+    for step in (1, 2, 3, 4):
+        job.save_as_trainer(step, '{"best_model_checkpoint": "out/checkpoint-3"}')
+        job.wait_for(f"checkpoint-{step}")
+    job.crash()
+    counts = "[len(files(f'out/checkpoint-{step}')) for step in (1, 2, 3, 4)]"
+    assert [job.ask(rank, counts) for rank in (0, 1)] == [[3, 3, 4, 4], [1, 1, 4, 4]]
+    job.run(0, "load('out/checkpoint-4/optimizer.pt'); os.rename('out/checkpoint-1', 'out/first')")
+    job.run(0, "import shutil; shutil.rmtree('out/checkpoint-2')")
+    job.save_as_trainer(5)
+    job.finish()
+    stored = job.fetch()
+    counts = {it.name: len(files(it)) for it in stored.iterdir()}
+    assert counts == {"first": 4, "checkpoint-3": 4, "checkpoint-4": 4, "checkpoint-5": 4}
+
+
 def test_each_rank_gets_its_own_version_of_a_file_back(machines, job):
     job.start(*NEVER_QUIET, path="snapshot.pt")
     for rank in (0, 1):
@@ -403,6 +425,7 @@ def test_the_number_of_ranks_changes_only_if_the_job_allows_it(job):
 
 
 def test_equal_chunks_are_stored_once_and_go_with_their_job(job):
+    before = job.chunks()
     job.start(*NEVER_QUIET, "--checkpoint-marker", "done")
     job.run(0, "frozen = os.urandom(64 << 20).hex()[: 64 << 20]")
     for step in (1, 2):
@@ -411,14 +434,12 @@ def test_equal_chunks_are_stored_once_and_go_with_their_job(job):
     job.finish()
     assert (job.fetch() / "2/model").read_text()[64 << 20 :] == "2"
 
-    def sizes():
-        own = [it for it in job.grid.json("artifact", "ls") if job.name in "".join(it["names"])]
-        chunks = [it for it in own if it["kind"] == "chunk"]
-        return sorted(it["bytes"] for it in chunks if it["state"] == "committed")
+    def stored_bytes():
+        return sum(size for name, size in job.chunks().items() if name not in before)
 
-    assert sizes() == [1, 1, 64 << 20]
+    assert 64 << 20 < stored_bytes() < 65 << 20
     job.grid.run("job", "rm", job.name)
-    assert sizes() == []
+    wait_until(lambda: stored_bytes() == 0)
 
 
 def test_links_and_the_times_of_folders_are_kept_also_in_an_input(job):

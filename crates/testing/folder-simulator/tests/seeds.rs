@@ -5,7 +5,8 @@ use raftgrid_folder_simulator::run;
 #[cfg(not(feature = "mutants"))]
 #[test]
 fn no_program_breaks_an_invariant() {
-    let (mut completed, mut partial) = (0, 0);
+    let mut completed = 0;
+    let mut partial = 0;
     for seed in 1..=400 {
         let outcome = run(seed, None);
         assert_eq!(outcome.violation, None, "replay: raftgrid-folder-sim --seed {seed} --trace");

@@ -111,6 +111,16 @@ impl Member {
         Ok(self.must_answer() || (!self.is_idle && self.tracker.is_being_written(disk)?))
     }
 
+    /// Notes only the progress of the upload. Returns false if the report needs a look instead.
+    pub fn skip_look(&mut self, program: Program, upload: Option<Upload>) -> bool {
+        self.upload = upload;
+        if self.must_answer() || program != self.report.program {
+            return false;
+        }
+        self.revision += u64::from(self.answer());
+        true
+    }
+
     fn must_answer(&self) -> bool {
         self.upload.is_some() && self.report.answer.as_ref().map(|it| it.serial) != self.serial
     }

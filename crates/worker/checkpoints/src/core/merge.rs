@@ -11,8 +11,8 @@ use raftgrid_trees::{Entry, Kind, Stored, Tree, paths};
 use super::deletions::Deletions;
 use super::listing::{Listings, Written};
 use super::moves::{self, Fate, Move};
+use super::names;
 use super::version::{Source, Version, Versions};
-use super::{names, share};
 
 /// The ranks of a gang save together, so they are less than this many saves apart.
 const SAVES_APART: u32 = 2;
@@ -60,6 +60,11 @@ pub(super) fn merge(given: &Tree, stored: &Tree, listings: &Listings) -> Merged 
     merged.staging = renamed.map(|(from, _)| names::series(from)).collect();
     merged.settle(stored);
     merged
+}
+
+/// Whether it is a file of which this member has written no version.
+pub(super) fn is_of_others(stored: &Stored, rank: u32) -> bool {
+    stored.entry.file_bytes().is_some() && stored.all().all(|it| it.writer != rank)
 }
 
 fn is_restored(written: &Written) -> bool {
@@ -152,7 +157,7 @@ impl Merged {
         }
         for (path, stored) in paths::below(&given.entries, &moved.origin.path) {
             if let Some(name) = paths::inside(path, &moved.origin.path)
-                && share::is_of_others(stored, moved.rank)
+                && is_of_others(stored, moved.rank)
             {
                 self.add_given(&paths::join(moved.to, name), stored, listings);
             }

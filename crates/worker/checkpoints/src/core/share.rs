@@ -9,7 +9,7 @@ use raftgrid_trees::{Kind, Stored, Tree, paths};
 
 use super::choice::Candidate;
 use super::listing::{Listings, Stamp};
-use super::merge::merge;
+use super::merge::{is_of_others, merge};
 use super::names;
 use super::partition::{Save, partition};
 use super::rules::Rules;
@@ -64,11 +64,6 @@ impl<'a> Shares<'a> {
         common.entries.retain(|path, it| !self.private.contains(path) && it.variants.is_empty());
         common
     }
-}
-
-/// Whether it is a file of which this member has written no version.
-pub(super) fn is_of_others(stored: &Stored, rank: u32) -> bool {
-    stored.entry.file_bytes().is_some() && stored.all().all(|it| it.writer != rank)
 }
 
 /// Whether the snapshot knows its writers, and each member has the ranks that it had then.

@@ -47,7 +47,8 @@ fn snapshot(root: &Path) -> (Tree, Vec<Vec<u8>>) {
         let mut pieces = Vec::new();
         if entry.file_bytes() > Some(0) {
             let bytes = fs::read(paths::locate(root, &path)).expect("readable");
-            let (chunk, digest) = (store.len() as u64, Digest::of(&bytes));
+            let chunk = store.len() as u64;
+            let digest = Digest::of(&bytes);
             pieces.push(Piece { chunk, offset: 0, bytes: bytes.len() as u32, digest });
             store.push(bytes);
         }

@@ -108,7 +108,8 @@ fn read<T>(
     let CheckpointAttempt { shared, control, .. } = attempt;
     let control_plane = attempt.control_plane();
     let pace = |_: u64| if control.stopped() { Err(TransferError::Cancelled) } else { Ok(()) };
-    let (store, priority) = (control_plane.store(), Priority::Restore);
+    let store = control_plane.store();
+    let priority = Priority::Restore;
     let link = Link { transfers: &shared.table.transfers, store, priority, pace: &pace };
     control.retry(|| match work(Reader { link }) {
         Err(TransferError::Damaged(why)) => Ok(Err(SetupError::new(exit_code::DATA, why))),

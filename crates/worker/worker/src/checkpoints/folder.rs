@@ -118,7 +118,8 @@ impl CheckpointFolder {
         }
         let shares = Shares::new(&self.given, &self.rules, has_failed);
         self.share = shares.of_member(attempt.rank());
-        let (own, common) = (&self.share.tree, shares.common());
+        let own = &self.share.tree;
+        let common = shares.common();
         let has_files = self.absolute.is_none() && !own.entries.is_empty();
         // Of the members that share an absolute folder, only one restores it. So those don't meet.
         if has_files {

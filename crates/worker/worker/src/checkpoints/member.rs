@@ -56,8 +56,10 @@ pub(crate) struct Member<'a> {
     /// The clock of the listing that the record of an absolute folder has.
     recorded: Option<u64>,
     lost_ranks: BTreeSet<u32>,
-    /// How long to wait before the next look.
+    /// How long to wait before the next step.
     pause: Duration,
+    /// Before this time, it looks at the folder only for an answer, or at the program's end.
+    next_look_ms: u64,
     /// When it scans the folder even without an announced change.
     rescan_ms: u64,
     last_error: String,
@@ -102,6 +104,7 @@ impl<'a> Member<'a> {
             recorded: None,
             lost_ranks: BTreeSet::new(),
             pause: POLL,
+            next_look_ms: 0,
             rescan_ms: 0,
             last_error: String::new(),
         };
@@ -251,7 +254,16 @@ impl<'a> Member<'a> {
             // This comes before the plan, so that a member that has finished doesn't look lost.
             self.lost_ranks = self.mailbox.lost_ranks()?;
         }
+        let began_ms = boottime_ms();
         self.exchange()?;
+        // The coordinator of a large folder must leave processor time to the program.
+        self.pause = POLL.max(Duration::from_millis(boottime_ms() - began_ms));
+        // An order must follow a look at once, or the program overwrites its files too early.
+        if self.coordination.is_some() && self.plan.as_ref().is_some_and(|it| it.order.is_none()) {
+            let until_look = Duration::from_millis(self.next_look_ms.saturating_sub(boottime_ms()));
+            self.pause = self.pause.max(until_look);
+            self.next_look_ms = 0;
+        }
         self.last_error.clear();
         Ok(self.obey()?)
     }
@@ -261,18 +273,21 @@ impl<'a> Member<'a> {
         self.pause = POLL;
         let Self { attempt, core, disk, .. } = self;
         let began_ms = boottime_ms();
+        let progress = || self.upload.as_ref().and_then(RunningUpload::progress);
+        if began_ms < self.next_look_ms && core.skip_look(program, progress()) {
+            return Ok(());
+        }
         if began_ms >= self.rescan_ms {
             core.expect_changes();
         }
-        let progress = self.upload.as_ref().and_then(RunningUpload::progress);
-        let is_busy = attempt.as_user(|| core.may_have_open_files(disk, began_ms, progress))?;
+        let is_busy = attempt.as_user(|| core.may_have_open_files(disk, began_ms, progress()))?;
         let open = if is_busy { open_for_writing(&self.folder.root) } else { BTreeSet::new() };
         let can_be_quiet = program != Program::Interrupted && !attempt.control.stopped();
         let moment = Moment { now_ms: boottime_ms(), can_be_quiet };
         attempt.as_user(|| core.look(disk, moment, program, &open))?;
         self.record();
         let took_ms = boottime_ms() - moment.now_ms;
-        self.pause = POLL.max(Duration::from_millis(took_ms * CHECKPOINT_PAUSE_FACTOR));
+        self.next_look_ms = boottime_ms() + took_ms * CHECKPOINT_PAUSE_FACTOR;
         if !self.core.is_idle() {
             let rest_ms = (boottime_ms() - began_ms) * CHECKPOINT_RESCAN_FACTOR;
             self.rescan_ms = boottime_ms() + rest_ms.max(CHECKPOINT_RESCAN_MS);

@@ -60,10 +60,12 @@ fn read<'a>(inbox: &'a mut Inbox, key: &[u8]) -> Option<&'a Report> {
 proptest! {
     #[test]
     fn a_reader_that_misses_messages_gets_the_last_report(acts in acts()) {
-        let (mut outbox, mut inbox) = (Outbox::default(), Inbox::default());
+        let mut outbox = Outbox::default();
+        let mut inbox = Inbox::default();
         let start = Start { root: "/out".to_owned(), ..Start::default() };
         let mut report = Report { start, ..Report::default() };
-        let (mut key, mut sent) = (encode(&mut outbox), Report::default());
+        let mut key = encode(&mut outbox);
+        let mut sent = Report::default();
         for act in acts.into_iter().chain([Act::Read, Act::Acknowledge, Act::Send, Act::Read]) {
             match act {
                 Act::Write(name) => write(&mut report, name.to_string()),
@@ -76,7 +78,8 @@ proptest! {
                 Act::Finish => finish(&mut report, "0"),
                 Act::Close => report.answer = None,
                 Act::Send if outbox.push(&report) => {
-                    (key, sent) = (encode(&mut outbox), report.clone());
+                    key = encode(&mut outbox);
+                    sent = report.clone();
                 }
                 Act::Send => {}
                 Act::Read => {
@@ -91,7 +94,8 @@ proptest! {
 }
 
 fn bytes_of_saves(saves: u32) -> usize {
-    let (mut outbox, mut inbox) = (Outbox::default(), Inbox::default());
+    let mut outbox = Outbox::default();
+    let mut inbox = Inbox::default();
     let mut report = Report::default();
     let mut bytes = 0;
     let mut send = |report: &Report| {

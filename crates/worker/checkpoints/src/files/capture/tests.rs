@@ -8,7 +8,8 @@ const LARGE: usize = COPIED_BYTES as usize;
 /// Writes a file of ones, and returns the order for it.
 fn write(folder: &TempDir, path: &str, bytes: usize, is_lasting: bool) -> Wanted {
     fs::write(folder.path().join(path), vec![1; bytes]).expect("writable");
-    let (path, bytes) = (path.to_owned(), bytes as u64);
+    let path = path.to_owned();
+    let bytes = bytes as u64;
     Wanted { path, bytes, is_required: true, is_growing: false, is_lasting }
 }
 
