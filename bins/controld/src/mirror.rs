@@ -8,9 +8,8 @@ use raftgrid_mirror::{Artifact, ArtifactStatus, Body, Config, Mirror, Source};
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState};
 use raftgrid_raft_driver::Role;
 use raftgrid_replica::Replica;
-use raftgrid_replica::ports::{DataPlane, Download};
+use raftgrid_replica::ports::Download;
 use raftgrid_replica_settings::MirrorTarget;
-use raftgrid_state_machine::rows::RowsError;
 use raftgrid_state_machine::views;
 use raftgrid_telemetry::Registry;
 use slog::{Logger, info};
@@ -59,23 +58,30 @@ impl Source for ReplicaArtifacts {
     fn row(&self, artifact_id: u64) -> Result<ArtifactStatus, BoxError> {
         let view = self.replica.view();
         let rows = view.rows.as_ref();
-        let read_row = || -> Result<ArtifactStatus, RowsError> {
-            let Some(row) = views::artifact_row(rows, artifact_id)? else {
-                return Ok(ArtifactStatus::Gone);
-            };
-            Ok(artifact_state(&row, views::model_version_of(rows, &row)?))
+        let Some(row) = views::artifact_row(rows, artifact_id)? else {
+            return Ok(ArtifactStatus::Gone);
         };
-        Ok(read_row()?)
+        let mut status = artifact_state(&row, views::model_version_of(rows, &row)?);
+        if let ArtifactStatus::Committed(artifact) = &mut status
+            && row.is_tree
+        {
+            artifact.total_bytes = self.replica.open_for_export(artifact_id)?.total_bytes();
+        }
+        Ok(status)
     }
 
     fn open(&self, artifact_id: u64) -> Result<Box<dyn Body>, BoxError> {
-        let opened = self.replica.open_artifact(&artifact_id.to_string())?;
-        Ok(Box::new(Verified(opened)))
+        Ok(Box::new(Verified(self.replica.open_for_export(artifact_id)?)))
     }
 }
 
 fn artifact_state(row: &ArtifactRow, model_version: Option<u64>) -> ArtifactStatus {
     match row.state {
+        ArtifactState::ARTIFACT_DELETING => ArtifactStatus::Gone,
+        // A tree is copied as a tar file, which needs no cluster to be read. Its root page is a
+        // chunk until the commit.
+        _ if row.get_chunk().is_root => ArtifactStatus::Begun,
+        _ if row.has_chunk() => ArtifactStatus::Gone,
         ArtifactState::ARTIFACT_BEGUN => ArtifactStatus::Begun,
         ArtifactState::ARTIFACT_COMMITTED => ArtifactStatus::Committed(Artifact {
             artifact_id: row.artifact_id,
@@ -83,10 +89,9 @@ fn artifact_state(row: &ArtifactRow, model_version: Option<u64>) -> ArtifactStat
             kind: row.kind.clone(),
             job_id: row.job_id.clone(),
             model_version,
-            total_bytes: row.total_bytes,
+            total_bytes: row.content_bytes(),
             digest: row.digest.as_slice().try_into().ok(),
         }),
-        ArtifactState::ARTIFACT_DELETING => ArtifactStatus::Gone,
     }
 }
 

@@ -19,6 +19,7 @@ const FILES: &[&str] = &[
     "slice",
     "task",
     "transport",
+    "tree",
     "types",
     "workerd",
 ];

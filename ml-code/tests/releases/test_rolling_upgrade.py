@@ -50,26 +50,39 @@ def test_replicas_of_both_releases_work_together_and_a_job_goes_on(lab):
     flags += ["--checkpoint-quiet", "1s"]
     first.run("task", "run", *flags, "python", "job/save.py", steps)
 
-    for number, machine in enumerate([others[0], first, worker, others[1]]):
-        (steps / f"step-{number}").touch()
-        wait_until_saved(first, number)
+    def versions():
+        return {it["cluster_version"] for it in others[1].json("cluster", "status")}
+
+    def upgrade(machine):
         machine.programs = BIN
         machine.environ["PYTHONPATH"] = str(SOURCES)
         machine.run("down")
         assert machine.json("up")["ready"]
+        content = LARGE[machines.index(machine) :]
         for user in first, *others:
-            user.push(f"data-{number}", LARGE[number:])
-            assert user.read(f"data-{number}") == LARGE[number:]
+            user.push(f"data-{machine.home.name}", content)
+            assert user.read(f"data-{machine.home.name}") == content
         for node in machines:
             first.shell("true", "--require", f"node={node.home.name}")
-        versions = {it["cluster_version"] for it in others[1].json("cluster", "status")}
-        assert machine is others[1] or versions == {1}
 
-    wait_until(lambda: {it["cluster_version"] for it in first.json("cluster", "status")} == {4})
+    old_versions = versions()
+    (steps / "step-0").touch()
+    wait_until_saved(first, 0)
+    upgrade(others[0])
+    upgrade(first)
+    assert versions() == old_versions
+    # An upgraded worker stores this save only when all replicas know trees.
+    (steps / "step-1").touch()
+    upgrade(others[1])
+    wait_until(lambda: versions() == {5})
+    upgrade(worker)
+    wait_until_saved(first, 1)
+    (steps / "step-2").touch()
+    wait_until_saved(first, 2)
     (steps / "end").touch()
     first.run("job", "wait", "saver")
     first.run("artifact", "get", "saver/checkpoints", "saved")
-    assert (first.home / "saved/step-3").read_text() == "step-0 step-1 step-2"
+    assert (first.home / "saved/step-2").read_text() == "step-0 step-1"
     first.wait_until_green()
     assert (
         lab.colleague(first, "anna")

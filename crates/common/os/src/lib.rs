@@ -3,4 +3,5 @@
 pub mod clock;
 pub mod digest;
 pub mod durable;
+pub mod parallel;
 pub mod pool;

@@ -2,7 +2,7 @@
 //! fails.
 
 use raftgrid_os::digest::{Algorithm, Hasher};
-use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES_MAX};
+use raftgrid_proto::limits::{CHUNK_BYTES, CHUNK_BYTES_MAX};
 use std::cell::Cell;
 use std::io::{SeekFrom, Write};
 use std::time::{Duration, Instant};
@@ -10,13 +10,16 @@ use std::time::{Duration, Instant};
 use raftgrid_proto::v1::{
     ArtifactChunk, DeleteArtifactRequest, DeleteArtifactResponse, GetArtifactRequest,
     NameArtifactRequest, NameArtifactResponse, PutArtifactChunk, PutArtifactResponse,
+    ShareArtifact,
 };
 use raftgrid_rpc::chunk::{ChunkError, Verifier};
-use raftgrid_rpc::methods::{DELETE_ARTIFACT, GET_ARTIFACT, NAME_ARTIFACT, PUT_ARTIFACT};
+use raftgrid_rpc::methods::{
+    DELETE_ARTIFACT, GET_ARTIFACT, NAME_ARTIFACT, PUT_ARTIFACT, SHARE_ARTIFACT,
+};
 
 use crate::call::{Client, request_id};
 use crate::error::ClientError;
-use crate::stream::{ReadSeek, read_chunk};
+use crate::stream::{Outgoing, ReadSeek, read_chunk};
 
 /// How a file becomes an artifact.
 #[derive(Clone, Debug, Default)]
@@ -83,16 +86,14 @@ impl Client {
                 timer.note_progress(done);
                 progress(done, all);
             };
-            self.send_chunks(
-                endpoint,
-                &PUT_ARTIFACT,
-                head.clone(),
-                fill_chunk,
-                source,
-                0,
-                timer.time_left(),
-                &mut note_progress,
-            )
+            let upload = Outgoing {
+                head: head.clone(),
+                fill: fill_chunk,
+                source: &mut *source,
+                from: 0,
+                message_bytes: CHUNK_BYTES..=CHUNK_BYTES,
+            };
+            self.send_chunks(endpoint, &PUT_ARTIFACT, upload, timer.time_left(), &mut note_progress)
         })
     }
 
@@ -126,21 +127,58 @@ impl Client {
         self.call(&NAME_ARTIFACT, &request, self.config().timeout)
     }
 
+    /// Lets the groups `add` read all versions of a name, and ends that for `remove`. Returns the
+    /// groups that may read it now.
+    pub fn share_artifact(
+        &self,
+        name: &str,
+        add: &[String],
+        remove: &[String],
+    ) -> Result<Vec<String>, ClientError> {
+        let request = ShareArtifact {
+            name: name.to_owned(),
+            add: add.into(),
+            remove: remove.into(),
+            ..ShareArtifact::default()
+        };
+        Ok(self.call(&SHARE_ARTIFACT, &request, self.config().timeout)?.groups.into_vec())
+    }
+
     /// Writes an artifact to `target`. `artifact` is an id, or a name such as `JOB/model@latest`.
     /// If the connection breaks, the download continues at the same byte on another endpoint.
     ///
-    /// The digest is verified at the end: after an error, discard what was written.
+    /// A tree comes as a tar file. The digest is verified at the end: after an error, discard what
+    /// was written.
     pub fn get_artifact(
         &self,
         artifact: &str,
         target: &mut dyn Write,
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<ArtifactHead, ClientError> {
-        let mut verifier = Verifier::new(ARTIFACT_BYTES_MAX, Algorithm::Sha256);
+        self.download(artifact, false, target, progress)
+    }
+
+    /// Like `get_artifact`, but of a tree it writes only the root page, which names its chunks.
+    pub fn get_stored_bytes(
+        &self,
+        artifact: &str,
+        target: &mut dyn Write,
+    ) -> Result<ArtifactHead, ClientError> {
+        self.download(artifact, true, target, &mut |_, _| {})
+    }
+
+    fn download(
+        &self,
+        artifact: &str,
+        raw: bool,
+        target: &mut dyn Write,
+        progress: &mut dyn FnMut(u64, u64),
+    ) -> Result<ArtifactHead, ClientError> {
+        let mut verifier = Verifier::new(u64::MAX, Algorithm::Sha256);
         let mut head: Option<ArtifactHead> = None;
         let timer = self.transfer_timer();
         self.retry_while(&|| timer.retry_time_left(), |endpoint| {
-            let mut request = GetArtifactRequest::new();
+            let mut request = GetArtifactRequest { raw, ..GetArtifactRequest::default() };
             // Later attempts use the id, because the name may refer to another version by then.
             request.set_artifact(
                 head.as_ref().map_or(artifact, |head| head.artifact_id.as_str()).to_owned(),
@@ -234,7 +272,7 @@ impl Client {
     }
 }
 
-fn fill_chunk(chunk: &mut PutArtifactChunk, offset: u64, crc32c: u32, data: Vec<u8>) {
+pub(crate) fn fill_chunk(chunk: &mut PutArtifactChunk, offset: u64, crc32c: u32, data: Vec<u8>) {
     chunk.set_offset(offset);
     chunk.set_crc32c(crc32c);
     chunk.set_data(data);
@@ -255,7 +293,7 @@ fn write_chunk(
             blake3: chunk.get_blake3().to_vec(),
         });
         if !chunk.blake3.is_empty() {
-            *verifier = Verifier::new(ARTIFACT_BYTES_MAX, Algorithm::Blake3);
+            *verifier = Verifier::new(u64::MAX, Algorithm::Blake3);
         }
     }
     verifier.chunk(chunk.get_offset(), chunk.get_data(), Some(chunk.get_crc32c()))?;

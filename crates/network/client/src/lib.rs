@@ -48,6 +48,7 @@ mod schedule;
 mod stream;
 mod suspects;
 mod task;
+mod trees;
 mod watch;
 mod watchdog;
 

@@ -1,6 +1,9 @@
 //! Limits of the client.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
+
+use raftgrid_proto::limits::CHUNK_BYTES_MAX;
 
 use raftgrid_base::Backoff;
 use raftgrid_proto::limits::{SESSION_CALLS_MAX, SESSION_VALUE_BYTES_MAX};
@@ -64,6 +67,13 @@ pub(crate) const BATCH_CALLS_MAX: usize = 512;
 /// A larger request gets a message of its own.
 pub(crate) const BATCHED_BYTES_MAX: usize = SESSION_VALUE_BYTES_MAX;
 
+/// The sizes of the messages of a fragment. They grow while each takes less than `QUICK_MESSAGE`.
+pub(crate) const FRAGMENT_MESSAGE_BYTES: RangeInclusive<usize> = 64 << 10..=CHUNK_BYTES_MAX;
+pub(crate) const QUICK_MESSAGE: Duration = Duration::from_millis(250);
+/// How long one read of a chunk tries the replicas. After a few of them, it counts as damaged.
+pub(crate) const READ_PATIENCE: Duration = Duration::from_secs(10);
+/// How long a chunk waits for a replica that has too many streams.
+pub(crate) const BUSY_PATIENCE: Duration = Duration::from_secs(60);
 /// Uploads up to this size are sent like a unary call. They fit into the first window of HTTP/2.
 pub(crate) const UNARY_UPLOAD_BYTES_MAX: u64 = 32 << 10;
 

@@ -2,11 +2,11 @@
 //! a watchdog waits for each chunk.
 
 use std::io::{Read, Seek, SeekFrom};
+use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use futures::{SinkExt, TryStreamExt};
 use protobuf::Message;
-use raftgrid_proto::limits::CHUNK_BYTES;
 use raftgrid_proto::v1::StatArtifactRequest;
 use raftgrid_rpc::answer::ask_now;
 use raftgrid_rpc::grpcio::{self, ClientSStreamReceiver, ConnectivityState, WriteFlags};
@@ -15,29 +15,34 @@ use raftgrid_rpc::sink::OpenStream;
 
 use crate::call::Client;
 use crate::error::ClientError;
-use crate::limits::{STALL, STORED_BYTES_PER_S_MIN, UNARY_UPLOAD_BYTES_MAX};
+use crate::limits::{QUICK_MESSAGE, STALL, STORED_BYTES_PER_S_MIN, UNARY_UPLOAD_BYTES_MAX};
 use crate::watchdog::Watchdog;
 
 /// The source of an upload. It can be read again for a retry.
 pub trait ReadSeek: Read + Seek {}
 impl<T: Read + Seek + ?Sized> ReadSeek for T {}
 
+/// What an upload sends.
+pub(crate) struct Outgoing<'a, Chunk> {
+    /// Becomes the first chunk.
+    pub(crate) head: Chunk,
+    /// Puts (offset, crc32c, data) into a chunk.
+    pub(crate) fill: fn(&mut Chunk, u64, u32, Vec<u8>),
+    pub(crate) source: &'a mut dyn ReadSeek,
+    /// The first byte to send.
+    pub(crate) from: u64,
+    /// The chunks begin with the smallest size, and follow the speed of the link.
+    pub(crate) message_bytes: RangeInclusive<usize>,
+}
+
 impl Client {
-    /// Sends `source` from byte `from` on, and waits for the response. `head` becomes the first
-    /// chunk, `fill(chunk, offset, crc32c, data)` puts the data into a chunk, and `progress(bytes
-    /// sent, total bytes)` is called after each one.
-    #[allow(
-        clippy::too_many_arguments,
-        reason = "its two callers have nothing in common that could be a type"
-    )]
+    /// Sends an upload, and waits for the response. `progress(bytes sent, total bytes)` is called
+    /// after each chunk.
     pub(crate) fn send_chunks<Chunk: Message, Resp: Message + Unpin>(
         &self,
         endpoint: &str,
         rpc: &Rpc<Chunk, Resp>,
-        head: Chunk,
-        fill: fn(&mut Chunk, u64, u32, Vec<u8>),
-        source: &mut dyn ReadSeek,
-        from: u64,
+        Outgoing { head, fill, source, from, message_bytes }: Outgoing<'_, Chunk>,
         timeout: Duration,
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<Resp, ClientError> {
@@ -66,14 +71,18 @@ impl Client {
         let mut chunk = head;
         let mut offset = from;
         let mut watchdog = Watchdog::new(self, endpoint);
+        let mut size = *message_bytes.start();
         loop {
-            let data = read_chunk(source, CHUNK_BYTES)?;
+            let started = Instant::now();
+            let data = read_chunk(source, size)?;
             let length = data.len() as u64;
             let crc32c = crc32c::crc32c(&data);
             fill(&mut chunk, offset, crc32c, data);
             let next = (std::mem::replace(&mut chunk, Chunk::new()), WriteFlags::default());
             // If this fails, dropping `sender` and `receiver` ends the call.
             let sent = watchdog.wait_for_chunk(sender.send(next))?;
+            size = if started.elapsed() < QUICK_MESSAGE { 4 * size } else { size / 2 };
+            size = size.clamp(*message_bytes.start(), *message_bytes.end());
             offset += length;
             progress(offset, total_bytes);
             // If sending fails, the server has ended the call, and the response contains the
@@ -173,7 +182,15 @@ pub(crate) fn read_chunk(
     source: &mut dyn ReadSeek,
     chunk_bytes: usize,
 ) -> Result<Vec<u8>, ClientError> {
-    let mut data = Vec::with_capacity(chunk_bytes);
-    source.take(chunk_bytes as u64).read_to_end(&mut data)?;
+    // `read_to_end` would begin with small reads.
+    let mut data = raftgrid_rpc::chunk::chunk_buffer(chunk_bytes);
+    let mut filled = 0;
+    while filled < data.len() {
+        match source.read(&mut data[filled..])? {
+            0 => break,
+            count => filled += count,
+        }
+    }
+    data.truncate(filled);
     Ok(data)
 }

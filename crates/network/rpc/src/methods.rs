@@ -125,6 +125,20 @@ methods! {
         (InitModelChunk) -> Ack;
     NEXT_SHARDS [Train]: Unary "/raftgrid.v1.MLWorkerService/NextShards"
         (NextShardsRequest) -> NextShardsResponse;
+    REJECT_STATE [Train]: Unary "/raftgrid.v1.MLWorkerService/RejectState"
+        (NextShardsRequest) -> NextShardsResponse;
+    AWAIT_PACE [Train]: Unary "/raftgrid.v1.MLWorkerService/AwaitPace"
+        (AwaitPaceRequest) -> AwaitPaceResponse;
+    OFFER_GRADIENT [Train, audited]: Unary "/raftgrid.v1.MLWorkerService/OfferGradient"
+        (OfferGradientRequest) -> Ack;
+    COMPARE_GRADIENT [Train, audited]: Unary "/raftgrid.v1.MLWorkerService/CompareGradient"
+        (CompareGradientRequest) -> Ack;
+    COMMIT_STATE [Train, audited]: Unary "/raftgrid.v1.MLWorkerService/CommitState"
+        (CommitStateRequest) -> Ack;
+    STOP_TRAINING [Train, audited]: Unary "/raftgrid.v1.MLWorkerService/StopTraining"
+        (StopTrainingRequest) -> StopTrainingResponse;
+    REPORT_PROBLEM [Train, audited]: Unary "/raftgrid.v1.MLWorkerService/ReportProblem"
+        (ReportProblemRequest) -> ReportProblemResponse;
 
     HELLO [OtherPort]: Unary "/raftgrid.v1.WorkerdService/Hello"
         (HelloRequest) -> HelloResponse;
@@ -145,6 +159,8 @@ methods! {
         (SumSliceRequest) -> SliceResponse;
     GET_PEER_STATE [OtherPort]: Unary "/raftgrid.v1.SliceService/GetState"
         (GetStateRequest) -> StateChunk;
+    GET_PIECES [OtherPort]: Unary "/raftgrid.v1.SliceService/GetPieces"
+        (GetPiecesRequest) -> GetPiecesResponse;
 
     PUT_ARTIFACT [Write, audited]: ClientStreaming "/raftgrid.v1.ArtifactService/Put"
         (PutArtifactChunk) -> PutArtifactResponse;
@@ -158,6 +174,21 @@ methods! {
         (NameArtifactRequest) -> NameArtifactResponse;
     LIST_ARTIFACTS [Read]: Unary "/raftgrid.v1.ArtifactService/List"
         (ListArtifactsRequest) -> ListArtifactsResponse;
+    SHARE_ARTIFACT [Submit, audited]: Unary "/raftgrid.v1.ArtifactService/Share"
+        (ShareArtifact) -> ShareArtifactResponse;
+
+    BEGIN_CHUNK [Write]: Unary "/raftgrid.v1.TreeService/BeginChunk"
+        (BeginChunkRequest) -> BeginChunkResponse;
+    PUT_FRAGMENT [Write]: ClientStreaming "/raftgrid.v1.TreeService/PutFragment"
+        (FragmentPart) -> PutFragmentResponse;
+    COMMIT_TREE [Write, audited]: Unary "/raftgrid.v1.TreeService/CommitTree"
+        (CommitTree) -> PutArtifactResponse;
+    LOCATE_CHUNK [Read]: Unary "/raftgrid.v1.TreeService/LocateChunk"
+        (LocateChunkRequest) -> ChunkLocation;
+    GET_FRAGMENT [Read]: ServerStreaming "/raftgrid.v1.TreeService/GetFragment"
+        (FragmentRange) -> ArtifactChunk;
+    MEET_PEERS [Work]: Unary "/raftgrid.v1.TreeService/MeetPeers"
+        (MeetPeers) -> MeetPeersResponse;
 
     SUBMIT_JOB [Submit, audited]: Unary "/raftgrid.v1.JobService/Submit"
         (SubmitJobRequest) -> SubmitJobResponse;

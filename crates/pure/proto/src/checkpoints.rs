@@ -2,9 +2,9 @@
 
 use crate::v1::Task;
 
-/// The kind of an artifact that is the manifest of a snapshot.
+/// The kind of an artifact that is a snapshot.
 pub const SNAPSHOT_KIND: &str = "snapshot";
-/// The kind of an artifact that is a piece of a snapshot's file.
+/// The kind of an artifact that has pieces of files, or a page of a tree.
 pub const CHUNK_KIND: &str = "chunk";
 /// Stands for the path of the newest checkpoint in `resume_args`.
 pub const PLACEHOLDER: &str = "{checkpoint}";
@@ -33,7 +33,13 @@ pub fn snapshots_name(owner: &str) -> String {
     format!("{owner}/checkpoints")
 }
 
-/// Returns the name of a chunk. With an empty hash, it is the beginning of all these names.
+/// Returns the artifact name of the snapshots that `keep_every` keeps.
+pub fn kept_name(owner: &str) -> String {
+    format!("{owner}/kept-checkpoints")
+}
+
+/// Returns the name of a chunk from before format 5.
+/// With an empty hash, it is the beginning of all these names.
 pub fn chunk_name(owner: &str, sha256: &str) -> String {
     format!("{owner}/chunks/{}", sha256.get(..HASH_DIGITS).unwrap_or(sha256))
 }

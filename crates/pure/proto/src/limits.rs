@@ -145,7 +145,11 @@ pub const PIN_BYTES_MAX: usize = 32 << 10;
 /// How long a task that was stopped may take to store its outputs, in milliseconds.
 pub const STORING_MS_MAX: u64 = 30 * 60 * 1_000;
 
-/// Different chunks in one snapshot of a checkpoint folder. Each file has at least one.
+/// Largest chunk of a tree, in bytes.
+pub const TREE_CHUNK_BYTES_MAX: usize = 16 << 20;
+/// Chunks that one page of a tree keeps.
+pub const PAGE_REFERENCES_MAX: usize = 2_048;
+/// Chunks in one snapshot from before format 5.
 pub const SNAPSHOT_CHUNKS_MAX: usize = 16_384;
 
 /// Bytes of a job file that a client sends, together with its settings.

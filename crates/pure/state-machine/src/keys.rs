@@ -34,6 +34,16 @@ pub fn log_sequence(task: &TaskRow) -> u64 {
     if task.log_sequence == 0 { task.sequence } else { task.log_sequence }
 }
 
+/// Key in `ChunkByDigest`. Users share no chunks, so none can store wrong bytes for another.
+pub(crate) fn chunk(blake3: &[u8], is_private: bool, principal: &str) -> Vec<u8> {
+    [blake3, &[u8::from(is_private)], principal.as_bytes()].concat()
+}
+
+/// Begins the keys of a holder in `Hold`.
+pub(crate) fn holds_of(holder: &str) -> Vec<u8> {
+    [holder.as_bytes(), &[0]].concat()
+}
+
 /// Key in `LogPiece`.
 pub fn log_piece(task: &TaskRow, attempt: u32, offset: u64) -> Vec<u8> {
     [pair(log_sequence(task), attempt.into()), number(offset)].concat()

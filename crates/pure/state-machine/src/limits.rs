@@ -355,6 +355,18 @@ pub(crate) const DEMAND_TASKS_MAX: usize = 10_000;
 /// Shapes that they tell apart.
 pub(crate) const DEMAND_SHAPES_MAX: usize = 64;
 
+/// How long a chunk without a page is kept: for a writer whose lease has ended, and for one without
+/// a lease.
+pub const LEASED_HOLD_MS: u64 = 10 * 60 * 1_000;
+pub const USER_HOLD_MS: u64 = 24 * 60 * 60 * 1_000;
+/// Holds that one command ends. The others expire.
+pub const HOLDS_ENDED_MAX: usize = 16_384;
+/// Pages that are deleted with the page above them. The leader deletes the others.
+pub const PAGES_DELETED_MAX: usize = 4;
+/// Pages and trees above a chunk that are searched for one that is shared.
+pub const SHARED_SEARCH_MAX: usize = 4_096;
+/// Other groups that may read a name.
+pub const NAME_READERS_MAX: usize = 64;
 /// Snapshots that a checkpoint folder keeps.
 pub const SNAPSHOTS_KEPT: u32 = 3;
 /// Chunks that one command looks at: those of the kept snapshots, of one that goes, and of a lost

@@ -115,10 +115,14 @@ pub enum Table {
     Checkpoints = 49,
     /// (`keys::log_sequence`, attempt, offset): `LogPieceRow`.
     LogPiece = 50,
+    /// `keys::chunk` → the id of the chunk with these bytes.
+    ChunkByDigest = 51,
+    /// (holder, chunk id) → nothing.
+    Hold = 52,
 }
 
 /// All tables, by number.
-pub const TABLES: [Table; 49] = [
+pub const TABLES: [Table; 51] = [
     Table::Meta,
     Table::Task,
     Table::TaskById,
@@ -168,6 +172,8 @@ pub const TABLES: [Table; 49] = [
     Table::ArchivedRound,
     Table::Checkpoints,
     Table::LogPiece,
+    Table::ChunkByDigest,
+    Table::Hold,
 ];
 
 impl From<Table> for u8 {

@@ -13,8 +13,11 @@ pub const WHOLE_LOGS: u64 = 4;
 /// From this version on, the row of a snapshot has the size of its files.
 pub const TREE_SIZES: u64 = 4;
 
+/// From this version on, folders are stored as trees, and a training's spec has its mode.
+pub const TREES: u64 = 5;
+
 /// The newest cluster version that this binary knows.
 ///
 /// The feature `next-version` adds an artificial one, so that tests can upgrade a cluster.
 pub const CLUSTER_VERSION: u64 =
-    if cfg!(feature = "next-version") { crate::next_version::SINCE } else { WHOLE_LOGS };
+    if cfg!(feature = "next-version") { crate::next_version::SINCE } else { TREES };

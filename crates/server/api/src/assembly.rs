@@ -9,7 +9,7 @@ use crate::ports::Ports;
 use crate::services::health::ReplicaHealth;
 use crate::services::{
     artifact, auth, backup, cluster, job, kv, ml, node, queue, reflection, schedule, secret,
-    session, task, torchft,
+    session, task, torchft, tree,
 };
 use crate::serving::forward::Forwarded;
 use crate::serving::router::Router;
@@ -60,6 +60,6 @@ impl Services {
         let router = queue::register(schedule::register(job::register(ml::register(router))));
         let router = etcd::register(session::register(kv::register(router)));
         let router = secret::register(torchft::register(router));
-        backup::register(cluster::register(artifact::register(router)))
+        backup::register(cluster::register(artifact::register(tree::register(router))))
     }
 }

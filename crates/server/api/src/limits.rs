@@ -25,6 +25,8 @@ pub const DATA_THREADS: usize = 8;
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Concurrent uploads.
 pub const UPLOADS_MAX: usize = 64;
+/// Concurrent uploads of fragments. They count apart, so that a checkpoint delays no gradient.
+pub const FRAGMENT_UPLOADS_MAX: usize = 96;
 /// Partial uploads that are kept.
 pub const RESUMABLE_UPLOADS_MAX: usize = 16;
 /// How long a broken upload can be resumed.
@@ -33,7 +35,7 @@ pub const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
 pub const DOWNLOADS_MAX: usize = 256;
 /// Jobs in the data pool's queue. A stream has at most one, so a stream that was admitted is never
 /// refused in the middle.
-pub const DATA_QUEUE_MAX: usize = UPLOADS_MAX + DOWNLOADS_MAX;
+pub const DATA_QUEUE_MAX: usize = UPLOADS_MAX + FRAGMENT_UPLOADS_MAX + DOWNLOADS_MAX;
 /// Threads that wait for forwarded calls.
 pub const FORWARD_THREADS: usize = 32;
 /// Concurrent forwarded calls, including queued ones.

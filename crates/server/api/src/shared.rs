@@ -40,6 +40,7 @@ pub(crate) struct Core {
     /// Samples the metrics. A disk that hangs blocks `data_pool`, and `Stats` must report it.
     pub(crate) stats_pool: AsyncPool,
     pub(crate) uploads: Gate,
+    pub(crate) fragment_uploads: Gate,
     pub(crate) resumable_uploads: Arc<ResumableUploads>,
     pub(crate) downloads: Gate,
     pub(crate) stalls: Arc<StallWatch>,
@@ -81,6 +82,7 @@ impl Core {
             ),
             stats_pool: AsyncPool::new("stats", 1, limits::STATS_WAITING_MAX),
             uploads: Gate::new("uploads", limits::UPLOADS_MAX),
+            fragment_uploads: Gate::new("uploads of fragments", limits::FRAGMENT_UPLOADS_MAX),
             downloads: Gate::new("downloads", limits::DOWNLOADS_MAX),
             forwarding: Gate::new("forwarded calls", limits::FORWARDS_MAX),
             watches: Gate::new("watches", limits::WATCHES_MAX),
@@ -109,7 +111,7 @@ impl Core {
     /// Updates the gauges of open streams.
     pub(crate) fn sample(&self) {
         self.metrics.open(&[
-            ("upload", self.uploads.count()),
+            ("upload", self.uploads.count() + self.fragment_uploads.count()),
             ("download", self.downloads.count()),
             ("watch", self.watches.count()),
             ("keep_alive", self.keep_alives.count()),

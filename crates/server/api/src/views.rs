@@ -109,6 +109,13 @@ pub(crate) fn artifact(rows: &dyn Rows, artifact: &str) -> Answer<Option<Artifac
     Ok(Some(views::artifact_with_names(&row)))
 }
 
+/// Whether the artifact belongs to another group, which lets `group` read it.
+pub(crate) fn is_shared(rows: &dyn Rows, info: &ArtifactInfo, group: &str) -> Answer<bool> {
+    let is_foreign = raftgrid_proto::groups::group_of(&info.principal) != group;
+    let id = info.artifact_id.parse().unwrap_or_default();
+    Ok(is_foreign && views::is_shared_with(rows, id, group)?)
+}
+
 pub(crate) fn artifacts(
     rows: &dyn Rows,
     group: Option<&str>,

@@ -22,9 +22,11 @@ use std::time::Duration;
 pub use raftgrid_aggregation::slices::SliceClient;
 pub use raftgrid_controllers::KvLeaseTime;
 use raftgrid_fragments::FragmentError;
+pub use raftgrid_fragments::file_number;
 pub use raftgrid_os::digest::Algorithm;
 use raftgrid_proto::v1::{
-    Ack, Combine, Command, Command_oneof_kind, CommandBatch, CommandProof, CommandReply,
+    Ack, AwaitPaceRequest, AwaitPaceResponse, BeginChunkRequest, BeginChunkResponse, ChunkUse,
+    Combine, Command, Command_oneof_kind, CommandBatch, CommandProof, CommandReply,
     ExplainTaskResponse, ForwardRequest, ForwardResponse, GradientDescription, HeartbeatRequest,
     HeartbeatResponse, LeaderResponse, MembersResponse, ModelChunk, NextShardsRequest,
     NextShardsResponse, Optimizer, PollTaskRequest, PollTaskResponse, Receipt,
@@ -208,6 +210,11 @@ pub trait Leader: Send + Sync {
     /// Returns the (round, shard) pairs assigned to a trainer. If there are none, waits for one up
     /// to `request.wait_ms`. Fails with `StaleLease` if the trainer's lease was closed.
     fn next_shards(&self, request: NextShardsRequest, done: Callback<NextShardsResponse>);
+    /// Like `next_shards`, but each step begins at an older state than the newest one.
+    fn reject_state(&self, request: NextShardsRequest, done: Callback<NextShardsResponse>);
+    /// Waits up to `request.wait_ms` until a round has its pace, or is over. Fails like
+    /// `next_shards`.
+    fn await_pace(&self, request: AwaitPaceRequest, done: Callback<AwaitPaceResponse>);
     /// Returns the time of a lease of the etcd API, after renewing it if `renew`, or `None` if it
     /// has ended. A deposed leader answers, too: read a linearizable index afterwards, and then
     /// answer the client.
@@ -228,6 +235,8 @@ pub enum Purpose {
     Artifact(ArtifactMeta),
     /// An out-of-line value. `finish` makes it durable; the command that sets the key commits it.
     Value,
+    /// This replica's fragment of a begun chunk. `finish` proposes its receipt.
+    Fragment { chunk: u64 },
 }
 
 #[derive(Clone, Debug, Default)]
@@ -246,6 +255,8 @@ pub struct ArtifactMeta {
     pub request_id: String,
     /// The hash that the bytes must have, if the artifact has a BLAKE3 instead of a SHA-256.
     pub blake3: Option<[u8; 32]>,
+    /// Set for a chunk of a tree that its writer relays through this replica.
+    pub chunk: Option<ChunkUse>,
 }
 
 /// Says where a gradient belongs. If `lease_epoch` is 0, the client has no leases: job, round,
@@ -304,6 +315,9 @@ pub enum Uploaded {
         /// Whether the name had these bytes already.
         existing: bool,
     },
+    Fragment {
+        is_chunk_stored: bool,
+    },
     /// An out-of-line value was stored. The command that sets the key needs all fields.
     Value {
         artifact_id: u64,
@@ -330,6 +344,10 @@ pub trait Download: Send {
     fn total_bytes(&self) -> u64;
     /// The hash of all bytes, except for an update in several parts.
     fn digest(&self) -> [u8; 32];
+    /// The tar form of a tree has none.
+    fn has_digest(&self) -> bool {
+        true
+    }
     /// Says which hash `digest` is.
     fn algorithm(&self) -> Algorithm {
         Algorithm::Sha256
@@ -387,6 +405,18 @@ pub trait DataPlane: Send + Sync {
     fn open_model(&self, query: &ModelQuery) -> Result<OpenedModel, CallError>;
     /// Opens an artifact by its id or name (`JOB/model@latest`, `JOB/model@7`).
     fn open_artifact(&self, artifact: &str) -> Result<Box<dyn Download>, CallError>;
+    /// Like `open_artifact`, but a tree reads as a tar file, or as the file that it is.
+    fn open_content(&self, artifact: &str) -> Result<Box<dyn Download>, CallError> {
+        self.open_artifact(artifact)
+    }
+    /// Finds a chunk of a tree, or begins it. The writer then sends the missing fragments.
+    fn begin_chunk(
+        &self,
+        _caller: &Caller,
+        _request: &BeginChunkRequest,
+    ) -> Result<BeginChunkResponse, CallError> {
+        Err(CallError::Invalid("this replica stores no trees".to_owned()))
+    }
     /// Discards an uploaded value that no key will refer to. If this fails, the value expires
     /// later.
     fn discard_upload(&self, artifact_id: u64) {

@@ -277,6 +277,14 @@ impl Leader for Replica {
         done(Ok(NextShardsResponse::new()));
     }
 
+    fn reject_state(&self, request: NextShardsRequest, done: Callback<NextShardsResponse>) {
+        self.next_shards(request, done);
+    }
+
+    fn await_pace(&self, _: AwaitPaceRequest, done: Callback<AwaitPaceResponse>) {
+        done(Ok(AwaitPaceResponse::new()));
+    }
+
     fn kv_lease(&self, lease: i64, _: bool, done: Callback<Option<KvLeaseTime>>) {
         let row = raftgrid_state_machine::views::kv_lease(&self.state().rows, lease).expect("rows");
         let time =
@@ -352,7 +360,7 @@ impl DataPlane for Handle {
                 (what, true)
             }
             Purpose::InitModel(meta) => (meta.job_id, true),
-            Purpose::Value => ("value".to_owned(), false),
+            Purpose::Value | Purpose::Fragment { .. } => ("value".to_owned(), false),
             Purpose::Artifact(meta) => (format!("{}:{}", meta.kind, meta.name), false),
         };
         Ok(Box::new(Collected { replica: self.0.clone(), what, data: Vec::new(), gradient }))

@@ -167,7 +167,7 @@ fn fetch(client: &Client, folder: &Path, row: &ArtifactRow) -> Result<Option<Kep
     let part = beside(&path, ".part");
     let failed = |error: io::Error| write_failed(&path, &error);
     let mut target = File::create(&part).map_err(failed)?;
-    match client.get_artifact(&row.artifact_id.to_string(), &mut target, &mut |_, _| ()) {
+    match client.get_stored_bytes(&row.artifact_id.to_string(), &mut target) {
         Ok(head)
             if head.file_digest() == row.file_digest() && head.total_bytes == row.total_bytes => {}
         Ok(_) => {

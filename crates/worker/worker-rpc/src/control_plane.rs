@@ -7,10 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use grpcio::Environment;
+use protobuf::Message;
 use raftgrid_client::{Client, ClientConfig, ClientError, Upload};
-use raftgrid_os::digest::Algorithm;
-use raftgrid_proto::checkpoints::CHUNK_KIND;
-use raftgrid_proto::shard_states::SHARD_STATE_KIND;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::*;
 use raftgrid_worker::control_plane::ModelSink;
@@ -18,7 +16,7 @@ use raftgrid_worker::{ControlPlane, ControlPlaneError, Fetch, LeaseId, ReadSeek}
 
 use crate::discovery::Discovery;
 use crate::enrolment::Enrolment;
-use crate::errors::{admission_error, client_error, control_plane_error};
+use crate::errors::{admission_error, client_error, control_plane_error, training_error};
 use crate::leader_link::LeaderLink;
 use crate::limits::ATTEMPT_EXTRA;
 
@@ -29,9 +27,6 @@ pub(crate) struct GrpcControlPlane {
     link: LeaderLink,
     calls: Client,
     transfers: Client,
-    /// For the states of shards, which any replica can take.
-    states: Client,
-    has_chosen_replica: std::sync::Once,
     /// `None` if the worker has no token, and in the plane of an attempt.
     enrolment: Option<Enrolment>,
     /// `None` without gossip, and in the plane of an attempt.
@@ -54,15 +49,13 @@ impl GrpcControlPlane {
             link: LeaderLink::default(),
             calls: client()?,
             transfers: client()?,
-            states: client()?,
-            has_chosen_replica: std::sync::Once::new(),
             enrolment,
             discovery,
         })
     }
 
-    fn clients(&self) -> [&Client; 4] {
-        [&self.heartbeats, &self.calls, &self.transfers, &self.states]
+    fn clients(&self) -> [&Client; 3] {
+        [&self.heartbeats, &self.calls, &self.transfers]
     }
 
     /// Returns the client for the small calls that the worker makes in its own name.
@@ -72,6 +65,16 @@ impl GrpcControlPlane {
 
     fn in_own_name(&self, client: &Client) -> Client {
         self.enrolment.as_ref().map_or_else(|| client.clone(), |it| client.with_token(it.token()))
+    }
+
+    /// Makes one attempt at a small call of a trainer.
+    fn train<Req: Message, Resp: Message + Unpin>(
+        &self,
+        rpc: &Rpc<Req, Resp>,
+        request: &Req,
+        timeout: Duration,
+    ) -> Result<Resp, ControlPlaneError> {
+        self.calls.call_once(rpc, request, timeout).map_err(training_error)
     }
 
     fn learn(&self, response: &HeartbeatResponse) {
@@ -100,6 +103,10 @@ impl GrpcControlPlane {
     }
 }
 
+fn poll_timeout(wait_ms: u32) -> Duration {
+    Duration::from_millis(wait_ms.into()) + ATTEMPT_EXTRA
+}
+
 impl ControlPlane for GrpcControlPlane {
     fn endpoints(&self) -> Option<Vec<String>> {
         let discovered = self.discovery.as_ref().and_then(Discovery::current);
@@ -108,7 +115,7 @@ impl ControlPlane for GrpcControlPlane {
 
     fn for_attempt(&self, lease: &LeaseId) -> Option<Arc<dyn ControlPlane>> {
         let token = self.enrolment.as_ref()?.task_token(lease);
-        let [heartbeats, calls, transfers, states] =
+        let [heartbeats, calls, transfers] =
             self.clients().map(|client| client.with_token(token.clone()));
         let link = LeaderLink::default();
         Some(Arc::new(Self {
@@ -116,8 +123,6 @@ impl ControlPlane for GrpcControlPlane {
             link,
             calls,
             transfers,
-            states,
-            has_chosen_replica: std::sync::Once::new(),
             enrolment: None,
             discovery: None,
         }))
@@ -219,6 +224,7 @@ impl ControlPlane for GrpcControlPlane {
             task_id: lease.task_id.clone(),
             lease_epoch: lease.epoch,
             update: Some(CheckpointUpdate { kind: Some(update), ..Default::default() }).into(),
+            reads_trees: true,
             ..Default::default()
         };
         self.own_calls()
@@ -266,8 +272,47 @@ impl ControlPlane for GrpcControlPlane {
         &self,
         request: &NextShardsRequest,
     ) -> Result<NextShardsResponse, ControlPlaneError> {
-        let timeout = Duration::from_millis(u64::from(request.get_wait_ms())) + ATTEMPT_EXTRA;
-        self.calls.call_once(&NEXT_SHARDS, request, timeout).map_err(control_plane_error)
+        self.train(&NEXT_SHARDS, request, poll_timeout(request.wait_ms))
+    }
+
+    fn reject_state(
+        &self,
+        request: &NextShardsRequest,
+    ) -> Result<NextShardsResponse, ControlPlaneError> {
+        self.train(&REJECT_STATE, request, poll_timeout(request.wait_ms))
+    }
+
+    fn await_pace(
+        &self,
+        request: &AwaitPaceRequest,
+    ) -> Result<AwaitPaceResponse, ControlPlaneError> {
+        self.train(&AWAIT_PACE, request, poll_timeout(request.wait_ms))
+    }
+
+    fn offer_gradient(&self, request: &OfferGradientRequest) -> Result<Ack, ControlPlaneError> {
+        self.train(&OFFER_GRADIENT, request, self.calls.config().timeout)
+    }
+
+    fn compare_gradient(&self, request: &CompareGradientRequest) -> Result<Ack, ControlPlaneError> {
+        self.train(&COMPARE_GRADIENT, request, self.calls.config().timeout)
+    }
+
+    fn commit_state(&self, request: &CommitStateRequest) -> Result<Ack, ControlPlaneError> {
+        self.train(&COMMIT_STATE, request, self.calls.config().timeout)
+    }
+
+    fn stop_training(
+        &self,
+        request: &StopTrainingRequest,
+    ) -> Result<StopTrainingResponse, ControlPlaneError> {
+        self.train(&STOP_TRAINING, request, ATTEMPT_EXTRA)
+    }
+
+    fn report_problem(
+        &self,
+        request: &ReportProblemRequest,
+    ) -> Result<ReportProblemResponse, ControlPlaneError> {
+        self.train(&REPORT_PROBLEM, request, ATTEMPT_EXTRA)
     }
 
     fn fetch_model(
@@ -298,9 +343,6 @@ impl ControlPlane for GrpcControlPlane {
         head: &GradientChunk,
         body: &mut dyn ReadSeek,
     ) -> Result<Ack, ControlPlaneError> {
-        if !head.offered_digest.is_empty() {
-            return self.calls.offer_gradient_once(head).map_err(control_plane_error);
-        }
         let timeout = self.transfers.config().transfer_timeout;
         self.transfers
             .send_gradients_once(head, &mut &mut *body, timeout)
@@ -359,37 +401,23 @@ impl ControlPlane for GrpcControlPlane {
         Ok(response.take_artifact_id())
     }
 
-    fn put_chunk(&self, name: &str, bytes: &[u8]) -> Result<String, ControlPlaneError> {
-        let upload =
-            Upload { name: name.to_owned(), kind: CHUNK_KIND.to_owned(), ..Upload::default() };
-        let mut source = std::io::Cursor::new(bytes);
-        let stored = self.transfers.put_artifact(&upload, &mut source, &mut |_, _| {});
-        Ok(stored.map_err(control_plane_error)?.artifact_id)
+    fn store(&self) -> &dyn raftgrid_trees::Store {
+        &self.transfers
     }
 
-    fn put_state(
+    fn meet_peers(
         &self,
-        job_id: &str,
-        shard: u32,
-        body: &mut dyn ReadSeek,
-        between_chunks: &dyn Fn(),
-    ) -> Result<String, ControlPlaneError> {
-        // The shards spread their states over the links of all replicas.
-        self.states.learn(&self.calls.endpoints());
-        self.has_chosen_replica.call_once(|| {
-            let endpoints = self.states.endpoints();
-            self.states.switch_to(&endpoints[shard as usize % endpoints.len()]);
-        });
-        let kind = SHARD_STATE_KIND.to_owned();
-        let job_id = job_id.to_owned();
-        let upload = Upload { kind, job_id, algorithm: Algorithm::Blake3, ..Upload::default() };
-        let mut progress = |sent, total| {
-            if sent < total {
-                between_chunks();
-            }
+        lease: &LeaseId,
+        own: Option<SlicePort>,
+    ) -> Result<Vec<Peer>, ControlPlaneError> {
+        let request = MeetPeers {
+            task_id: lease.task_id.clone(),
+            lease_epoch: lease.epoch,
+            port: own.into(),
+            ..Default::default()
         };
-        let stored = self.states.put_artifact(&upload, &mut &mut *body, &mut progress);
-        Ok(stored.map_err(control_plane_error)?.artifact_id)
+        let response = self.own_calls().call(&MEET_PEERS, &request, ATTEMPT_EXTRA);
+        Ok(response.map_err(control_plane_error)?.peers.into_vec())
     }
 
     fn put_key(&self, request: AddRequest) -> Result<(), ControlPlaneError> {

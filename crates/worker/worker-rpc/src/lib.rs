@@ -26,6 +26,7 @@ pub mod slices;
 mod source_reader;
 mod spool;
 mod state_service;
+mod trainer_calls;
 mod upload;
 
 pub use access::{Access, AccessOptions};

@@ -37,3 +37,6 @@ pub const STATE_WAIT: Duration = Duration::from_secs(2);
 pub const STATE_CHUNK_TIMEOUT: Duration = Duration::from_secs(15);
 /// The replicas store a gradient of fewer bytes. That is quicker than the calls for its slices.
 pub const OFFERED_BYTES_MIN: u64 = 128 << 10;
+
+/// After this time without an answer, a member of a gang fetches from the replicas instead.
+pub(crate) const PIECES_TIMEOUT: Duration = Duration::from_secs(15);

@@ -11,6 +11,7 @@ use grpcio::Environment;
 use raftgrid_client::WORKER_IDENTITY_FILE;
 use raftgrid_rpc::route::{default_ip, local_ip_for_any};
 use raftgrid_worker::files::model_cache::Models;
+use raftgrid_worker::peers::PeerNetwork;
 use raftgrid_worker::{
     ControlPlane, HostError, Monitor, TaskTable, Worker, WorkerConfig, WorkerDir, WorkerEnd,
 };
@@ -159,6 +160,8 @@ pub fn run_worker_in(
         )),
         logger: logger.new(o!("part" => "task-api")),
     };
+    let network: Arc<dyn PeerNetwork> = parts.slices.clone();
+    table.shelves.connect(Arc::downgrade(&network));
     let task_api = TaskApiServer::start(env, &dir.join(""), parts)?;
     let worker = Worker::start(config, dir, task_api.address(), control_plane, table, logger)?;
     Ok(Handle { worker, _task_api: task_api })

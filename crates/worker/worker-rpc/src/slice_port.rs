@@ -1,5 +1,5 @@
 //! The port at which other workers and the leader fetch slices and ask for sums (decision 0068). It
-//! opens when a trainer first offers a gradient.
+//! opens when a trainer first offers a gradient, or when the member of a gang fetches a tree.
 //!
 //! The token of a call names an attempt. The handlers read no request without one.
 
@@ -11,17 +11,22 @@ use futures::channel::oneshot;
 use grpcio::{ClientStreamingSink, RequestStream, RpcContext, RpcStatus, RpcStatusCode, Server};
 use parking_lot::Mutex;
 use raftgrid_aggregation::slices::{SliceCall, SliceClient};
-use raftgrid_proto::v1::{GetStateRequest, SlicePort, SliceResponse, StateChunk};
-use raftgrid_rpc::methods::{GET_PEER_STATE, GET_SLICE, SUM_SLICE};
+use raftgrid_proto::v1::{
+    GetPiecesRequest, GetPiecesResponse, GetStateRequest, SlicePort, SliceResponse, StateChunk,
+};
+use raftgrid_rpc::methods::{GET_PEER_STATE, GET_PIECES, GET_SLICE, SUM_SLICE};
 use raftgrid_rpc::request::answer_single;
 use raftgrid_rpc::route::local_ip_for_any;
 use raftgrid_rpc::serve::{Handlers, ListenError};
 use raftgrid_rpc::status::status;
+use raftgrid_trees::{Shelf, TransferError};
 use raftgrid_worker::TaskTable;
 use raftgrid_worker::holder::Holder;
+use raftgrid_worker::peers::PeerNetwork;
 use raftgrid_worker::states::{Keeper, Keepers};
 
-use crate::slices::{TOKEN_KEY, listen};
+use crate::limits::PIECES_TIMEOUT;
+use crate::slices::{GrpcSliceClient, TOKEN_KEY, listen};
 
 #[derive(Clone)]
 struct SliceService {
@@ -71,6 +76,16 @@ impl SliceService {
         };
         ctx.spawn(answer_single(keeper.ok_or_else(unknown_token), call, serve).map(drop));
     }
+
+    fn serve_pieces(
+        &self,
+        ctx: RpcContext<'_>,
+        call: (RequestStream<GetPiecesRequest>, ClientStreamingSink<GetPiecesResponse>),
+    ) {
+        let shelf = token_of(&ctx).and_then(|token| self.table.shelves.by_token(token));
+        let serve = |shelf: Arc<Shelf>, request| async move { Ok(shelf.serve(&request)) };
+        ctx.spawn(answer_single(shelf.ok_or_else(unknown_token), call, serve).map(drop));
+    }
 }
 
 fn token_of<'a>(ctx: &'a RpcContext<'_>) -> Option<&'a [u8]> {
@@ -88,6 +103,23 @@ pub struct SliceServer {
     endpoints: Vec<String>,
     /// The server, and its port without a token.
     open: Mutex<Option<(Server, SlicePort)>>,
+    /// Calls the other members of gangs.
+    peers: GrpcSliceClient,
+}
+
+impl PeerNetwork for SliceServer {
+    fn port(&self, token: &str) -> Option<SlicePort> {
+        self.port_with(token).ok()
+    }
+
+    fn get_pieces(
+        &self,
+        port: &SlicePort,
+        request: &GetPiecesRequest,
+    ) -> Result<GetPiecesResponse, TransferError> {
+        let answer = self.peers.ask(port, &GET_PIECES, request, PIECES_TIMEOUT);
+        answer.map_err(|error| TransferError::Unavailable(error.to_string()))
+    }
 }
 
 impl SliceServer {
@@ -99,7 +131,13 @@ impl SliceServer {
         others: Arc<dyn SliceClient>,
     ) -> Self {
         let service = SliceService { table, others, keepers: Arc::default() };
-        Self { service, address, endpoints, open: Mutex::default() }
+        Self {
+            service,
+            address,
+            endpoints,
+            open: Mutex::default(),
+            peers: GrpcSliceClient::default(),
+        }
     }
 
     /// The port serves the states of these keepers.
@@ -128,7 +166,11 @@ impl SliceServer {
         let get = self.service.clone();
         let sum = self.service.clone();
         let states = self.service.clone();
+        let pieces = self.service.clone();
         let handlers = Handlers::new()
+            .client_streaming(&GET_PIECES, move |ctx, stream, sink| {
+                pieces.serve_pieces(ctx, (stream, sink))
+            })
             .client_streaming(&GET_PEER_STATE, move |ctx, stream, sink| {
                 states.serve_state(ctx, (stream, sink))
             })

@@ -18,7 +18,7 @@ use raftgrid_grpc::port::open;
 use raftgrid_proto::limits::SLICE_MESSAGE_BYTES_MAX;
 use raftgrid_proto::v1::{GetStateRequest, SlicePort, StateChunk};
 use raftgrid_rpc::channel::{environment_of, options, slow_link_options};
-use raftgrid_rpc::methods::{GET_PEER_STATE, GET_SLICE, SUM_SLICE};
+use raftgrid_rpc::methods::{GET_PEER_STATE, GET_SLICE, Rpc, SUM_SLICE};
 use raftgrid_rpc::serve::{BUFFER_BYTES_MAX, ListenError, STREAMS_PER_CONNECTION_MAX, limits};
 use raftgrid_rpc::tls::{Trust, api_name};
 
@@ -72,9 +72,20 @@ impl GrpcSliceClient {
         port: &SlicePort,
         request: &GetStateRequest,
     ) -> Result<StateChunk, SliceError> {
-        let option = call_option(port, STATE_CHUNK_TIMEOUT)?;
+        self.ask(port, &GET_PEER_STATE, request, STATE_CHUNK_TIMEOUT)
+    }
+
+    /// Makes one call. Blocks.
+    pub(crate) fn ask<Req, Resp: Unpin>(
+        &self,
+        port: &SlicePort,
+        rpc: &Rpc<Req, Resp>,
+        request: &Req,
+        timeout: Duration,
+    ) -> Result<Resp, SliceError> {
+        let option = call_option(port, timeout)?;
         let client = self.connection(port)?;
-        let answer = client.unary_call_async(&GET_PEER_STATE.method, request, option);
+        let answer = client.unary_call_async(&rpc.method, request, option);
         let answer = futures::executor::block_on(contained(answer.map_err(cause)?));
         answer.ok_or_else(|| unavailable("the answer has no message"))?.map_err(cause)
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftgrid_proto::v1::*;
+use raftgrid_trees::{NoStore, Store, TransferError};
 
 use crate::executor::LeaseId;
 
@@ -56,6 +57,24 @@ impl ControlPlaneError {
             | Self::Invalid(_)
             | Self::Unimplemented(_)
             | Self::Internal(_) => false,
+        }
+    }
+}
+
+impl From<TransferError> for ControlPlaneError {
+    fn from(error: TransferError) -> Self {
+        match error {
+            // Chunks that have gone are stored again by the next try.
+            TransferError::Unavailable(why) | TransferError::NotFound(why) => {
+                Self::Unavailable(why)
+            }
+            TransferError::Full(why) => Self::Full(why),
+            TransferError::StaleLease(why) => Self::StaleLease(why),
+            TransferError::Denied(why) => Self::Precondition(why),
+            TransferError::Invalid(_) | TransferError::Tree(_) => Self::Invalid(error.to_string()),
+            TransferError::Damaged(_) | TransferError::Cancelled | TransferError::File { .. } => {
+                Self::Internal(error.to_string())
+            }
         }
     }
 }
@@ -141,6 +160,15 @@ pub trait ControlPlane: Send + Sync {
     ) -> Result<UpdateCheckpointsResponse, ControlPlaneError> {
         Err(no_checkpoints())
     }
+    /// Returns the ports of the attempt's gang, after it has named its `own`.
+    fn meet_peers(
+        &self,
+        _lease: &LeaseId,
+        _own: Option<SlicePort>,
+    ) -> Result<Vec<Peer>, ControlPlaneError> {
+        Err(no_checkpoints())
+    }
+
     /// Returns the secrets that the attempt's task names.
     fn secrets(&self, _lease: &LeaseId) -> Result<Vec<Label>, ControlPlaneError> {
         Err(ControlPlaneError::Unimplemented("this control plane has no secrets".to_owned()))
@@ -163,6 +191,40 @@ pub trait ControlPlane: Send + Sync {
         &self,
         request: &NextShardsRequest,
     ) -> Result<NextShardsResponse, ControlPlaneError>;
+    /// Like `next_shards`, but each step begins at an older state than the newest one.
+    fn reject_state(&self, _: &NextShardsRequest) -> Result<NextShardsResponse, ControlPlaneError> {
+        Err(no_training())
+    }
+    /// Makes one attempt. It waits up to `wait_ms` for the pace of a round.
+    fn await_pace(&self, _: &AwaitPaceRequest) -> Result<AwaitPaceResponse, ControlPlaneError> {
+        Err(no_training())
+    }
+    /// Enters a gradient that this worker keeps into the ledger. Makes one attempt.
+    fn offer_gradient(&self, _: &OfferGradientRequest) -> Result<Ack, ControlPlaneError> {
+        Err(no_training())
+    }
+    /// Compares the result of a repeated step with the ledger. Makes one attempt.
+    fn compare_gradient(&self, _: &CompareGradientRequest) -> Result<Ack, ControlPlaneError> {
+        Err(no_training())
+    }
+    /// Adds a stored state to the gradient that it follows. Makes one attempt.
+    fn commit_state(&self, _: &CommitStateRequest) -> Result<Ack, ControlPlaneError> {
+        Err(no_training())
+    }
+    /// Completes the trainer's job with its newest model. Makes one attempt.
+    fn stop_training(
+        &self,
+        _: &StopTrainingRequest,
+    ) -> Result<StopTrainingResponse, ControlPlaneError> {
+        Err(no_training())
+    }
+    /// Records what a trainer has found out about its script. Makes one attempt.
+    fn report_problem(
+        &self,
+        _: &ReportProblemRequest,
+    ) -> Result<ReportProblemResponse, ControlPlaneError> {
+        Err(no_training())
+    }
     /// Streams a part of a model from `request.offset` and verifies each chunk. Makes one attempt.
     fn fetch_model(
         &self,
@@ -170,7 +232,7 @@ pub trait ControlPlane: Send + Sync {
         sink: ModelSink<'_>,
     ) -> Result<(), ControlPlaneError>;
     /// Sends a gradient. `head` has every field but the data; `body` has `head.total_bytes` bytes.
-    /// With `head.offered_digest`, it sends no bytes. Makes one attempt.
+    /// Makes one attempt.
     fn send_gradients(
         &self,
         head: &GradientChunk,
@@ -203,20 +265,9 @@ pub trait ControlPlane: Send + Sync {
             "failed to store artifact {name}: this control plane does not store artifacts"
         )))
     }
-    /// Stores a chunk of a snapshot, and returns its artifact id once it is durable.
-    fn put_chunk(&self, _name: &str, _bytes: &[u8]) -> Result<String, ControlPlaneError> {
-        Err(no_checkpoints())
-    }
-    /// Stores the state of a shard, and returns its artifact id once it is durable. The upload
-    /// waits for `between_chunks`.
-    fn put_state(
-        &self,
-        _job_id: &str,
-        _shard: u32,
-        _body: &mut dyn ReadSeek,
-        _between_chunks: &dyn Fn(),
-    ) -> Result<String, ControlPlaneError> {
-        Err(ControlPlaneError::Unimplemented("this control plane stores no states".to_owned()))
+    /// Returns the calls that store and fetch trees.
+    fn store(&self) -> &dyn Store {
+        &NoStore
     }
     /// Sets a replicated key.
     fn put_key(&self, _request: AddRequest) -> Result<(), ControlPlaneError> {
@@ -234,6 +285,10 @@ pub trait ControlPlane: Send + Sync {
     fn members(&self, _job_id: &str) -> Result<Vec<Task>, ControlPlaneError> {
         Err(no_checkpoints())
     }
+}
+
+fn no_training() -> ControlPlaneError {
+    ControlPlaneError::Unimplemented("this control plane runs no trainings".to_owned())
 }
 
 fn no_checkpoints() -> ControlPlaneError {

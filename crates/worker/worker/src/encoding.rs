@@ -7,9 +7,10 @@ use memmap2::{Advice, MmapMut};
 use raftgrid_aggregation::encoder::{EncodeError, Encoder};
 use raftgrid_aggregation::source::range_of;
 use raftgrid_aggregation::{Source, SourceError};
+use raftgrid_os::parallel::try_map;
 use raftgrid_proto::v1::RawGradient;
 
-use crate::parallel::{threads_for, try_map};
+use crate::parallel::threads_for;
 
 /// The file of a gradient, in memory that no trainer can change. It is at most as large as the
 /// job's model, and a header.

@@ -13,12 +13,13 @@ use raftgrid_aggregation::slices::{
 use raftgrid_aggregation::{Layout, ValidationError, ValidationLimits};
 use raftgrid_base::panics::contain;
 use raftgrid_crashpoint::{Point, reach};
+use raftgrid_os::parallel::try_map;
 use raftgrid_proto::v1::{
     GetSliceRequest, NextShardsResponse, Slice, SlicePort, SliceResponse, SumSliceRequest,
 };
 
 use crate::limits::HELD_PER_SHARD_MAX;
-use crate::parallel::{SharedFile, threads_for, try_map};
+use crate::parallel::{SharedFile, threads_for};
 
 type Held = Arc<(SlicedGradient, SharedFile)>;
 

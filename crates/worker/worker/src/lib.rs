@@ -44,6 +44,7 @@ pub mod matmul;
 mod meter;
 mod monitor;
 pub mod parallel;
+pub mod peers;
 pub mod process;
 mod random;
 pub mod runtime;

@@ -89,6 +89,8 @@ pub const VENVS_KEPT: usize = 8;
 pub const VENV_PROBE_MS: u64 = 20_000;
 /// Timeout for looking up the user of tasks, and for a command that tries it, in milliseconds.
 pub const USER_PROBE_MS: u64 = 20_000;
+/// Cached inputs in which a new one looks for its unchanged files.
+pub const INPUT_DONORS_MAX: usize = 4;
 /// Levels of folders in an output.
 pub const OUTPUT_DEPTH_MAX: usize = 64;
 /// Free bytes on the worker's disk below which the node is unhealthy.
@@ -154,7 +156,13 @@ pub const CHECKPOINT_POLL_MS: u64 = 200;
 /// The pause is at least so many times as long as the look took.
 pub const CHECKPOINT_PAUSE_FACTOR: u64 = 10;
 /// Rate at which a member sends its listings through the Raft log, in bytes per millisecond.
-pub const LISTING_BYTES_PER_MS: u64 = 256;
+pub const LISTING_BYTES_PER_MS: u64 = 8 << 10;
+/// A larger message of a gang's member is split over several keys, in bytes.
+pub const MESSAGE_PART_BYTES: usize = 1 << 20;
+/// A folder without announced changes is scanned after at least this time, in milliseconds.
+pub const CHECKPOINT_RESCAN_MS: u64 = 10_000;
+/// That time is at least so many times as long as the scan took.
+pub const CHECKPOINT_RESCAN_FACTOR: u64 = 300;
 /// Chunks that a member uploads or downloads at the same time.
 pub const CHUNK_TRANSFERS: usize = 4;
 /// How long the working folder of a task with checkpoints stays for its next attempt, in
@@ -185,3 +193,6 @@ pub const BYTES_PER_THREAD_MIN: u64 = 2 << 20;
 pub const SNAPSHOT_READS_MAX: u32 = 2;
 /// Pause between two of these reads, in which a replica may return or repair the chunk.
 pub const SNAPSHOT_READ_PAUSE_MS: u64 = 1_000;
+
+/// Pause between two questions for the ports of the other members of a gang.
+pub const PEER_LOOKUP_MS: u64 = 100;

@@ -89,8 +89,8 @@ pub struct WorkerSettings {
     /// Folders in which Python tasks find modules, after their bundle. Separated by colons.
     #[structopt(long, value_name = "PATH")]
     pub python_path: Option<String>,
-    /// Where other workers and the replicas fetch the slices of gradients. It opens with the first
-    /// large gradient. IP 0.0.0.0: the one that leads to the replicas. Port 0: any.
+    /// Where other workers and the replicas fetch the slices of gradients, and a gang its files. It
+    /// opens when first needed. IP 0.0.0.0: the one that leads to the replicas. Port 0: any.
     #[structopt(long, value_name = "IP:PORT", default_value = "0.0.0.0:0")]
     pub slice_addr: std::net::SocketAddr,
     /// Folder for the virtual environments of jobs. Workers of one machine can share it. Default:

@@ -8,12 +8,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use raftgrid_proto::limits::REPLAYED_ROUNDS_MAX;
 use raftgrid_proto::v1::{Optimizer, ShardStep, SlicePort};
+use raftgrid_trees::Transfers;
 use sha2::{Digest, Sha256};
 
 use crate::executor::LeaseId;
 use crate::holder::Holder;
 use crate::meter::Meter;
 use crate::parallel::SharedFile;
+use crate::peers::Shelves;
 
 /// Properties of an attempt that never change.
 #[derive(Clone, Debug, Default)]
@@ -187,6 +189,9 @@ pub type OnStale = Box<dyn Fn(LeaseId) + Send + Sync>;
 pub struct TaskTable {
     by_token: Mutex<BTreeMap<String, Arc<TaskContext>>>,
     on_stale: Mutex<Option<OnStale>>,
+    /// The queue of all attempts' chunks.
+    pub transfers: Arc<Transfers>,
+    pub shelves: Shelves,
 }
 
 impl TaskTable {

@@ -24,43 +24,53 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"raftgrid/_generated/artifact.proto\x12\x0braftgrid.v1\"\xd6\x01\n\x10PutArtifactChunk\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0btotal_bytes\x18\x02 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x03 \x01(\x0c\x12\x0c\n\x04\x64\x61ta\x18\x04 \x01(\x0c\x12\x0e\n\x06offset\x18\x05 \x01(\x04\x12\x0e\n\x06\x63rc32c\x18\x06 \x01(\x07\x12\x12\n\nrequest_id\x18\x07 \x01(\t\x12\x0c\n\x04kind\x18\x08 \x01(\t\x12\x11\n\tversioned\x18\x17 \x01(\x08\x12\x0c\n\x04keep\x18\x18 \x01(\r\x12\x0e\n\x06job_id\x18\x19 \x01(\t\x12\x0e\n\x06\x62lake3\x18\x1a \x01(\x0c\"]\n\x13PutArtifactResponse\x12\x13\n\x0b\x61rtifact_id\x18\x01 \x01(\t\x12\x0e\n\x06\x64igest\x18\x02 \x01(\x0c\x12\x10\n\x08\x65xisting\x18\x03 \x01(\x08\x12\x0f\n\x07version\x18\n \x01(\x04\"6\n\x12GetArtifactRequest\x12\x10\n\x08\x61rtifact\x18\x01 \x01(\t\x12\x0e\n\x06offset\x18\x02 \x01(\x04\"\x87\x01\n\rArtifactChunk\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x0e\n\x06offset\x18\x02 \x01(\x04\x12\x0e\n\x06\x63rc32c\x18\x03 \x01(\x07\x12\x13\n\x0btotal_bytes\x18\x04 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x05 \x01(\x0c\x12\x0e\n\x06\x62lake3\x18\x07 \x01(\x0c\x12\x13\n\x0b\x61rtifact_id\x18\x06 \x01(\t\"\'\n\x13StatArtifactRequest\x12\x10\n\x08\x61rtifact\x18\x01 \x01(\t\"\x89\x02\n\x0c\x41rtifactInfo\x12\x13\n\x0b\x61rtifact_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04kind\x18\x03 \x01(\t\x12\x13\n\x0btotal_bytes\x18\x04 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x05 \x01(\x0c\x12\x0e\n\x06\x62lake3\x18\x0e \x01(\x0c\x12\x0f\n\x07holders\x18\x06 \x03(\x04\x12\r\n\x05state\x18\x07 \x01(\t\x12.\n\x08versions\x18\n \x03(\x0b\x32\x1c.raftgrid.v1.ArtifactVersion\x12\x11\n\tprincipal\x18\x0b \x01(\t\x12\x0b\n\x03key\x18\x0c \x01(\t\x12\x0f\n\x07\x64\x65rived\x18\r \x01(\x08\x12\x12\n\ntree_bytes\x18\x0f \x01(\x04\"D\n\x0f\x41rtifactVersion\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12\x12\n\ncreated_ms\x18\x03 \x01(\x04\"R\n\x14StatArtifactResponse\x12+\n\x08\x61rtifact\x18\x01 \x01(\x0b\x32\x19.raftgrid.v1.ArtifactInfo\x12\r\n\x05\x66ound\x18\x02 \x01(\x08\"J\n\x15\x44\x65leteArtifactRequest\x12\x10\n\x08\x61rtifact\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t\x12\x0b\n\x03\x61ll\x18\x03 \x01(\x08\"?\n\x16\x44\x65leteArtifactResponse\x12\x13\n\x0b\x61rtifact_id\x18\x01 \x01(\t\x12\x10\n\x08versions\x18\n \x01(\x04\"W\n\x13NameArtifactRequest\x12\x10\n\x08\x61rtifact\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04keep\x18\x03 \x01(\r\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"N\n\x14NameArtifactResponse\x12\x13\n\x0b\x61rtifact_id\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12\x10\n\x08\x65xisting\x18\x03 \x01(\x08\"l\n\x14ListArtifactsRequest\x12\x12\n\npage_token\x18\x01 \x01(\x0c\x12\r\n\x05limit\x18\x02 \x01(\x05\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\r\n\x05usage\x18\x04 \x01(\x08\x12\x14\n\x0cnewest_first\x18\x05 \x01(\x08\"\x89\x01\n\x15ListArtifactsResponse\x12,\n\tartifacts\x18\x01 \x03(\x0b\x32\x19.raftgrid.v1.ArtifactInfo\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\x0c\x12)\n\x05usage\x18\n \x03(\x0b\x32\x1a.raftgrid.v1.ArtifactUsage\"h\n\rArtifactUsage\x12\x11\n\tprincipal\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\x04\x12\r\n\x05\x62ytes\x18\x03 \x01(\x04\x12\x11\n\tartifacts\x18\x04 \x01(\x04\x12\x11\n\tbytes_max\x18\x05 \x01(\x04\x32\xdd\x03\n\x0f\x41rtifactService\x12H\n\x03Put\x12\x1d.raftgrid.v1.PutArtifactChunk\x1a .raftgrid.v1.PutArtifactResponse(\x01\x12\x44\n\x03Get\x12\x1f.raftgrid.v1.GetArtifactRequest\x1a\x1a.raftgrid.v1.ArtifactChunk0\x01\x12K\n\x04Stat\x12 .raftgrid.v1.StatArtifactRequest\x1a!.raftgrid.v1.StatArtifactResponse\x12M\n\x04List\x12!.raftgrid.v1.ListArtifactsRequest\x1a\".raftgrid.v1.ListArtifactsResponse\x12Q\n\x06\x44\x65lete\x12\".raftgrid.v1.DeleteArtifactRequest\x1a#.raftgrid.v1.DeleteArtifactResponse\x12K\n\x04Name\x12 .raftgrid.v1.NameArtifactRequest\x1a!.raftgrid.v1.NameArtifactResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"raftgrid/_generated/artifact.proto\x12\x0braftgrid.v1\"\xfc\x01\n\x10PutArtifactChunk\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0btotal_bytes\x18\x02 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x03 \x01(\x0c\x12\x0c\n\x04\x64\x61ta\x18\x04 \x01(\x0c\x12\x0e\n\x06offset\x18\x05 \x01(\x04\x12\x0e\n\x06\x63rc32c\x18\x06 \x01(\x07\x12\x12\n\nrequest_id\x18\x07 \x01(\t\x12\x0c\n\x04kind\x18\x08 \x01(\t\x12\x11\n\tversioned\x18\x17 \x01(\x08\x12\x0c\n\x04keep\x18\x18 \x01(\r\x12\x0e\n\x06job_id\x18\x19 \x01(\t\x12\x0e\n\x06\x62lake3\x18\x1a \x01(\x0c\x12$\n\x05\x63hunk\x18\x1b \x01(\x0b\x32\x15.raftgrid.v1.ChunkUse\"h\n\x08\x43hunkUse\x12#\n\x06holder\x18\x01 \x01(\x0b\x32\x13.raftgrid.v1.Holder\x12\x12\n\nreferences\x18\x02 \x03(\x04\x12\x0f\n\x07is_root\x18\x03 \x01(\x08\x12\x12\n\nis_private\x18\x04 \x01(\x08\"Y\n\x06Holder\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x13\n\x0blease_epoch\x18\x02 \x01(\x04\x12)\n\x07purpose\x18\x03 \x01(\x0e\x32\x18.raftgrid.v1.HoldPurpose\"]\n\x13PutArtifactResponse\x12\x13\n\x0b\x61rtifact_id\x18\x01 \x01(\t\x12\x0e\n\x06\x64igest\x18\x02 \x01(\x0c\x12\x10\n\x08\x65xisting\x18\x03 \x01(\x08\x12\x0f\n\x07version\x18\n \x01(\x04\"C\n\x12GetArtifactRequest\x12\x10\n\x08\x61rtifact\x18\x01 \x01(\t\x12\x0e\n\x06offset\x18\x02 \x01(\x04\x12\x0b\n\x03raw\x18\x03 \x01(\x08\"\x87\x01\n\rArtifactChunk\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x0e\n\x06offset\x18\x02 \x01(\x04\x12\x0e\n\x06\x63rc32c\x18\x03 \x01(\x07\x12\x13\n\x0btotal_bytes\x18\x04 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x05 \x01(\x0c\x12\x0e\n\x06\x62lake3\x18\x07 \x01(\x0c\x12\x13\n\x0b\x61rtifact_id\x18\x06 \x01(\t\"\'\n\x13StatArtifactRequest\x12\x10\n\x08\x61rtifact\x18\x01 \x01(\t\"\xae\x02\n\x0c\x41rtifactInfo\x12\x13\n\x0b\x61rtifact_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04kind\x18\x03 \x01(\t\x12\x13\n\x0btotal_bytes\x18\x04 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x05 \x01(\x0c\x12\x0e\n\x06\x62lake3\x18\x0e \x01(\x0c\x12\x0f\n\x07holders\x18\x06 \x03(\x04\x12\r\n\x05state\x18\x07 \x01(\t\x12.\n\x08versions\x18\n \x03(\x0b\x32\x1c.raftgrid.v1.ArtifactVersion\x12\x11\n\tprincipal\x18\x0b \x01(\t\x12\x0b\n\x03key\x18\x0c \x01(\t\x12\x0f\n\x07\x64\x65rived\x18\r \x01(\x08\x12\x12\n\ntree_bytes\x18\x0f \x01(\x04\x12\x0f\n\x07is_tree\x18\x10 \x01(\x08\x12\x12\n\nis_private\x18\x11 \x01(\x08\"D\n\x0f\x41rtifactVersion\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12\x12\n\ncreated_ms\x18\x03 \x01(\x04\"R\n\x14StatArtifactResponse\x12+\n\x08\x61rtifact\x18\x01 \x01(\x0b\x32\x19.raftgrid.v1.ArtifactInfo\x12\r\n\x05\x66ound\x18\x02 \x01(\x08\"J\n\x15\x44\x65leteArtifactRequest\x12\x10\n\x08\x61rtifact\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t\x12\x0b\n\x03\x61ll\x18\x03 \x01(\x08\"?\n\x16\x44\x65leteArtifactResponse\x12\x13\n\x0b\x61rtifact_id\x18\x01 \x01(\t\x12\x10\n\x08versions\x18\n \x01(\x04\"W\n\x13NameArtifactRequest\x12\x10\n\x08\x61rtifact\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04keep\x18\x03 \x01(\r\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"N\n\x14NameArtifactResponse\x12\x13\n\x0b\x61rtifact_id\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12\x10\n\x08\x65xisting\x18\x03 \x01(\x08\":\n\rShareArtifact\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0b\n\x03\x61\x64\x64\x18\x02 \x03(\t\x12\x0e\n\x06remove\x18\x03 \x03(\t\"\'\n\x15ShareArtifactResponse\x12\x0e\n\x06groups\x18\x01 \x03(\t\"l\n\x14ListArtifactsRequest\x12\x12\n\npage_token\x18\x01 \x01(\x0c\x12\r\n\x05limit\x18\x02 \x01(\x05\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\r\n\x05usage\x18\x04 \x01(\x08\x12\x14\n\x0cnewest_first\x18\x05 \x01(\x08\"\x89\x01\n\x15ListArtifactsResponse\x12,\n\tartifacts\x18\x01 \x03(\x0b\x32\x19.raftgrid.v1.ArtifactInfo\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\x0c\x12)\n\x05usage\x18\n \x03(\x0b\x32\x1a.raftgrid.v1.ArtifactUsage\"h\n\rArtifactUsage\x12\x11\n\tprincipal\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\x04\x12\r\n\x05\x62ytes\x18\x03 \x01(\x04\x12\x11\n\tartifacts\x18\x04 \x01(\x04\x12\x11\n\tbytes_max\x18\x05 \x01(\x04*F\n\x0bHoldPurpose\x12\x10\n\x0cHOLD_OUTPUTS\x10\x00\x12\x0f\n\x0bHOLD_STATES\x10\x01\x12\x14\n\x10HOLD_CHECKPOINTS\x10\x02\x32\xa6\x04\n\x0f\x41rtifactService\x12H\n\x03Put\x12\x1d.raftgrid.v1.PutArtifactChunk\x1a .raftgrid.v1.PutArtifactResponse(\x01\x12\x44\n\x03Get\x12\x1f.raftgrid.v1.GetArtifactRequest\x1a\x1a.raftgrid.v1.ArtifactChunk0\x01\x12K\n\x04Stat\x12 .raftgrid.v1.StatArtifactRequest\x1a!.raftgrid.v1.StatArtifactResponse\x12M\n\x04List\x12!.raftgrid.v1.ListArtifactsRequest\x1a\".raftgrid.v1.ListArtifactsResponse\x12Q\n\x06\x44\x65lete\x12\".raftgrid.v1.DeleteArtifactRequest\x1a#.raftgrid.v1.DeleteArtifactResponse\x12K\n\x04Name\x12 .raftgrid.v1.NameArtifactRequest\x1a!.raftgrid.v1.NameArtifactResponse\x12G\n\x05Share\x12\x1a.raftgrid.v1.ShareArtifact\x1a\".raftgrid.v1.ShareArtifactResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'raftgrid._generated.artifact_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
+  _globals['_HOLDPURPOSE']._serialized_start=2072
+  _globals['_HOLDPURPOSE']._serialized_end=2142
   _globals['_PUTARTIFACTCHUNK']._serialized_start=52
-  _globals['_PUTARTIFACTCHUNK']._serialized_end=266
-  _globals['_PUTARTIFACTRESPONSE']._serialized_start=268
-  _globals['_PUTARTIFACTRESPONSE']._serialized_end=361
-  _globals['_GETARTIFACTREQUEST']._serialized_start=363
-  _globals['_GETARTIFACTREQUEST']._serialized_end=417
-  _globals['_ARTIFACTCHUNK']._serialized_start=420
-  _globals['_ARTIFACTCHUNK']._serialized_end=555
-  _globals['_STATARTIFACTREQUEST']._serialized_start=557
-  _globals['_STATARTIFACTREQUEST']._serialized_end=596
-  _globals['_ARTIFACTINFO']._serialized_start=599
-  _globals['_ARTIFACTINFO']._serialized_end=864
-  _globals['_ARTIFACTVERSION']._serialized_start=866
-  _globals['_ARTIFACTVERSION']._serialized_end=934
-  _globals['_STATARTIFACTRESPONSE']._serialized_start=936
-  _globals['_STATARTIFACTRESPONSE']._serialized_end=1018
-  _globals['_DELETEARTIFACTREQUEST']._serialized_start=1020
-  _globals['_DELETEARTIFACTREQUEST']._serialized_end=1094
-  _globals['_DELETEARTIFACTRESPONSE']._serialized_start=1096
-  _globals['_DELETEARTIFACTRESPONSE']._serialized_end=1159
-  _globals['_NAMEARTIFACTREQUEST']._serialized_start=1161
-  _globals['_NAMEARTIFACTREQUEST']._serialized_end=1248
-  _globals['_NAMEARTIFACTRESPONSE']._serialized_start=1250
-  _globals['_NAMEARTIFACTRESPONSE']._serialized_end=1328
-  _globals['_LISTARTIFACTSREQUEST']._serialized_start=1330
-  _globals['_LISTARTIFACTSREQUEST']._serialized_end=1438
-  _globals['_LISTARTIFACTSRESPONSE']._serialized_start=1441
-  _globals['_LISTARTIFACTSRESPONSE']._serialized_end=1578
-  _globals['_ARTIFACTUSAGE']._serialized_start=1580
-  _globals['_ARTIFACTUSAGE']._serialized_end=1684
-  _globals['_ARTIFACTSERVICE']._serialized_start=1687
-  _globals['_ARTIFACTSERVICE']._serialized_end=2164
+  _globals['_PUTARTIFACTCHUNK']._serialized_end=304
+  _globals['_CHUNKUSE']._serialized_start=306
+  _globals['_CHUNKUSE']._serialized_end=410
+  _globals['_HOLDER']._serialized_start=412
+  _globals['_HOLDER']._serialized_end=501
+  _globals['_PUTARTIFACTRESPONSE']._serialized_start=503
+  _globals['_PUTARTIFACTRESPONSE']._serialized_end=596
+  _globals['_GETARTIFACTREQUEST']._serialized_start=598
+  _globals['_GETARTIFACTREQUEST']._serialized_end=665
+  _globals['_ARTIFACTCHUNK']._serialized_start=668
+  _globals['_ARTIFACTCHUNK']._serialized_end=803
+  _globals['_STATARTIFACTREQUEST']._serialized_start=805
+  _globals['_STATARTIFACTREQUEST']._serialized_end=844
+  _globals['_ARTIFACTINFO']._serialized_start=847
+  _globals['_ARTIFACTINFO']._serialized_end=1149
+  _globals['_ARTIFACTVERSION']._serialized_start=1151
+  _globals['_ARTIFACTVERSION']._serialized_end=1219
+  _globals['_STATARTIFACTRESPONSE']._serialized_start=1221
+  _globals['_STATARTIFACTRESPONSE']._serialized_end=1303
+  _globals['_DELETEARTIFACTREQUEST']._serialized_start=1305
+  _globals['_DELETEARTIFACTREQUEST']._serialized_end=1379
+  _globals['_DELETEARTIFACTRESPONSE']._serialized_start=1381
+  _globals['_DELETEARTIFACTRESPONSE']._serialized_end=1444
+  _globals['_NAMEARTIFACTREQUEST']._serialized_start=1446
+  _globals['_NAMEARTIFACTREQUEST']._serialized_end=1533
+  _globals['_NAMEARTIFACTRESPONSE']._serialized_start=1535
+  _globals['_NAMEARTIFACTRESPONSE']._serialized_end=1613
+  _globals['_SHAREARTIFACT']._serialized_start=1615
+  _globals['_SHAREARTIFACT']._serialized_end=1673
+  _globals['_SHAREARTIFACTRESPONSE']._serialized_start=1675
+  _globals['_SHAREARTIFACTRESPONSE']._serialized_end=1714
+  _globals['_LISTARTIFACTSREQUEST']._serialized_start=1716
+  _globals['_LISTARTIFACTSREQUEST']._serialized_end=1824
+  _globals['_LISTARTIFACTSRESPONSE']._serialized_start=1827
+  _globals['_LISTARTIFACTSRESPONSE']._serialized_end=1964
+  _globals['_ARTIFACTUSAGE']._serialized_start=1966
+  _globals['_ARTIFACTUSAGE']._serialized_end=2070
+  _globals['_ARTIFACTSERVICE']._serialized_start=2145
+  _globals['_ARTIFACTSERVICE']._serialized_end=2695
 # @@protoc_insertion_point(module_scope)

@@ -1,4 +1,5 @@
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from collections.abc import Iterable as _Iterable, Mapping as _Mapping
@@ -6,8 +7,17 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class HoldPurpose(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    HOLD_OUTPUTS: _ClassVar[HoldPurpose]
+    HOLD_STATES: _ClassVar[HoldPurpose]
+    HOLD_CHECKPOINTS: _ClassVar[HoldPurpose]
+HOLD_OUTPUTS: HoldPurpose
+HOLD_STATES: HoldPurpose
+HOLD_CHECKPOINTS: HoldPurpose
+
 class PutArtifactChunk(_message.Message):
-    __slots__ = ("name", "total_bytes", "digest", "data", "offset", "crc32c", "request_id", "kind", "versioned", "keep", "job_id", "blake3")
+    __slots__ = ("name", "total_bytes", "digest", "data", "offset", "crc32c", "request_id", "kind", "versioned", "keep", "job_id", "blake3", "chunk")
     NAME_FIELD_NUMBER: _ClassVar[int]
     TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
@@ -20,6 +30,7 @@ class PutArtifactChunk(_message.Message):
     KEEP_FIELD_NUMBER: _ClassVar[int]
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     BLAKE3_FIELD_NUMBER: _ClassVar[int]
+    CHUNK_FIELD_NUMBER: _ClassVar[int]
     name: str
     total_bytes: int
     digest: bytes
@@ -32,7 +43,30 @@ class PutArtifactChunk(_message.Message):
     keep: int
     job_id: str
     blake3: bytes
-    def __init__(self, name: _Optional[str] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., request_id: _Optional[str] = ..., kind: _Optional[str] = ..., versioned: bool = ..., keep: _Optional[int] = ..., job_id: _Optional[str] = ..., blake3: _Optional[bytes] = ...) -> None: ...
+    chunk: ChunkUse
+    def __init__(self, name: _Optional[str] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., request_id: _Optional[str] = ..., kind: _Optional[str] = ..., versioned: bool = ..., keep: _Optional[int] = ..., job_id: _Optional[str] = ..., blake3: _Optional[bytes] = ..., chunk: _Optional[_Union[ChunkUse, _Mapping]] = ...) -> None: ...
+
+class ChunkUse(_message.Message):
+    __slots__ = ("holder", "references", "is_root", "is_private")
+    HOLDER_FIELD_NUMBER: _ClassVar[int]
+    REFERENCES_FIELD_NUMBER: _ClassVar[int]
+    IS_ROOT_FIELD_NUMBER: _ClassVar[int]
+    IS_PRIVATE_FIELD_NUMBER: _ClassVar[int]
+    holder: Holder
+    references: _containers.RepeatedScalarFieldContainer[int]
+    is_root: bool
+    is_private: bool
+    def __init__(self, holder: _Optional[_Union[Holder, _Mapping]] = ..., references: _Optional[_Iterable[int]] = ..., is_root: bool = ..., is_private: bool = ...) -> None: ...
+
+class Holder(_message.Message):
+    __slots__ = ("task_id", "lease_epoch", "purpose")
+    TASK_ID_FIELD_NUMBER: _ClassVar[int]
+    LEASE_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    PURPOSE_FIELD_NUMBER: _ClassVar[int]
+    task_id: str
+    lease_epoch: int
+    purpose: HoldPurpose
+    def __init__(self, task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., purpose: _Optional[_Union[HoldPurpose, str]] = ...) -> None: ...
 
 class PutArtifactResponse(_message.Message):
     __slots__ = ("artifact_id", "digest", "existing", "version")
@@ -47,12 +81,14 @@ class PutArtifactResponse(_message.Message):
     def __init__(self, artifact_id: _Optional[str] = ..., digest: _Optional[bytes] = ..., existing: bool = ..., version: _Optional[int] = ...) -> None: ...
 
 class GetArtifactRequest(_message.Message):
-    __slots__ = ("artifact", "offset")
+    __slots__ = ("artifact", "offset", "raw")
     ARTIFACT_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
+    RAW_FIELD_NUMBER: _ClassVar[int]
     artifact: str
     offset: int
-    def __init__(self, artifact: _Optional[str] = ..., offset: _Optional[int] = ...) -> None: ...
+    raw: bool
+    def __init__(self, artifact: _Optional[str] = ..., offset: _Optional[int] = ..., raw: bool = ...) -> None: ...
 
 class ArtifactChunk(_message.Message):
     __slots__ = ("data", "offset", "crc32c", "total_bytes", "digest", "blake3", "artifact_id")
@@ -79,7 +115,7 @@ class StatArtifactRequest(_message.Message):
     def __init__(self, artifact: _Optional[str] = ...) -> None: ...
 
 class ArtifactInfo(_message.Message):
-    __slots__ = ("artifact_id", "name", "kind", "total_bytes", "digest", "blake3", "holders", "state", "versions", "principal", "key", "derived", "tree_bytes")
+    __slots__ = ("artifact_id", "name", "kind", "total_bytes", "digest", "blake3", "holders", "state", "versions", "principal", "key", "derived", "tree_bytes", "is_tree", "is_private")
     ARTIFACT_ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
@@ -93,6 +129,8 @@ class ArtifactInfo(_message.Message):
     KEY_FIELD_NUMBER: _ClassVar[int]
     DERIVED_FIELD_NUMBER: _ClassVar[int]
     TREE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    IS_TREE_FIELD_NUMBER: _ClassVar[int]
+    IS_PRIVATE_FIELD_NUMBER: _ClassVar[int]
     artifact_id: str
     name: str
     kind: str
@@ -106,7 +144,9 @@ class ArtifactInfo(_message.Message):
     key: str
     derived: bool
     tree_bytes: int
-    def __init__(self, artifact_id: _Optional[str] = ..., name: _Optional[str] = ..., kind: _Optional[str] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., blake3: _Optional[bytes] = ..., holders: _Optional[_Iterable[int]] = ..., state: _Optional[str] = ..., versions: _Optional[_Iterable[_Union[ArtifactVersion, _Mapping]]] = ..., principal: _Optional[str] = ..., key: _Optional[str] = ..., derived: bool = ..., tree_bytes: _Optional[int] = ...) -> None: ...
+    is_tree: bool
+    is_private: bool
+    def __init__(self, artifact_id: _Optional[str] = ..., name: _Optional[str] = ..., kind: _Optional[str] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., blake3: _Optional[bytes] = ..., holders: _Optional[_Iterable[int]] = ..., state: _Optional[str] = ..., versions: _Optional[_Iterable[_Union[ArtifactVersion, _Mapping]]] = ..., principal: _Optional[str] = ..., key: _Optional[str] = ..., derived: bool = ..., tree_bytes: _Optional[int] = ..., is_tree: bool = ..., is_private: bool = ...) -> None: ...
 
 class ArtifactVersion(_message.Message):
     __slots__ = ("name", "version", "created_ms")
@@ -165,6 +205,22 @@ class NameArtifactResponse(_message.Message):
     version: int
     existing: bool
     def __init__(self, artifact_id: _Optional[str] = ..., version: _Optional[int] = ..., existing: bool = ...) -> None: ...
+
+class ShareArtifact(_message.Message):
+    __slots__ = ("name", "add", "remove")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    ADD_FIELD_NUMBER: _ClassVar[int]
+    REMOVE_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    add: _containers.RepeatedScalarFieldContainer[str]
+    remove: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., add: _Optional[_Iterable[str]] = ..., remove: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class ShareArtifactResponse(_message.Message):
+    __slots__ = ("groups",)
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    groups: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, groups: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ListArtifactsRequest(_message.Message):
     __slots__ = ("page_token", "limit", "name", "usage", "newest_first")

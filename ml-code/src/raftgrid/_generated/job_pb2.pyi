@@ -20,6 +20,12 @@ class JobPhase(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     JOB_REJECTED: _ClassVar[JobPhase]
     JOB_STORING: _ClassVar[JobPhase]
 
+class TrainMode(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    TRAIN_MODE_UNKNOWN: _ClassVar[TrainMode]
+    TRAIN_MODE_FREE: _ClassVar[TrainMode]
+    TRAIN_MODE_PINNED: _ClassVar[TrainMode]
+
 class FindingKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     FINDING_MISMATCH: _ClassVar[FindingKind]
@@ -35,6 +41,9 @@ JOB_CANCELLED: JobPhase
 JOB_PAUSED: JobPhase
 JOB_REJECTED: JobPhase
 JOB_STORING: JobPhase
+TRAIN_MODE_UNKNOWN: TrainMode
+TRAIN_MODE_FREE: TrainMode
+TRAIN_MODE_PINNED: TrainMode
 FINDING_MISMATCH: FindingKind
 FINDING_IRREPRODUCIBLE: FindingKind
 FINDING_FAULTY_NODE: FindingKind
@@ -42,7 +51,7 @@ FINDING_NONDETERMINISTIC: FindingKind
 FINDING_UNDECIDED: FindingKind
 
 class TrainSpec(_message.Message):
-    __slots__ = ("shards", "trainers", "rounds", "quorum", "seed", "verify", "platform", "openblas_coretype", "retain_rounds", "initial_model", "optimizer", "combine", "norm_limit", "private", "processes", "origin", "keep_bytes", "tolerance", "sites", "min_contributions", "round_deadline_ms", "extensions_max", "on_shortfall", "verifies_when_idle", "spares", "elastic")
+    __slots__ = ("shards", "trainers", "rounds", "quorum", "seed", "verify", "platform", "openblas_coretype", "retain_rounds", "initial_model", "optimizer", "combine", "norm_limit", "private", "processes", "origin", "keep_bytes", "tolerance", "sites", "min_contributions", "round_deadline_ms", "extensions_max", "on_shortfall", "verifies_when_idle", "spares", "elastic", "mode")
     SHARDS_FIELD_NUMBER: _ClassVar[int]
     TRAINERS_FIELD_NUMBER: _ClassVar[int]
     ROUNDS_FIELD_NUMBER: _ClassVar[int]
@@ -69,6 +78,7 @@ class TrainSpec(_message.Message):
     VERIFIES_WHEN_IDLE_FIELD_NUMBER: _ClassVar[int]
     SPARES_FIELD_NUMBER: _ClassVar[int]
     ELASTIC_FIELD_NUMBER: _ClassVar[int]
+    MODE_FIELD_NUMBER: _ClassVar[int]
     shards: int
     trainers: int
     rounds: int
@@ -95,7 +105,8 @@ class TrainSpec(_message.Message):
     verifies_when_idle: bool
     spares: int
     elastic: bool
-    def __init__(self, shards: _Optional[int] = ..., trainers: _Optional[int] = ..., rounds: _Optional[int] = ..., quorum: _Optional[int] = ..., seed: _Optional[int] = ..., verify: _Optional[float] = ..., platform: _Optional[str] = ..., openblas_coretype: _Optional[str] = ..., retain_rounds: _Optional[int] = ..., initial_model: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., norm_limit: _Optional[float] = ..., private: bool = ..., processes: _Optional[int] = ..., origin: _Optional[str] = ..., keep_bytes: _Optional[int] = ..., tolerance: _Optional[float] = ..., sites: _Optional[_Iterable[str]] = ..., min_contributions: _Optional[int] = ..., round_deadline_ms: _Optional[int] = ..., extensions_max: _Optional[int] = ..., on_shortfall: _Optional[str] = ..., verifies_when_idle: bool = ..., spares: _Optional[int] = ..., elastic: bool = ...) -> None: ...
+    mode: TrainMode
+    def __init__(self, shards: _Optional[int] = ..., trainers: _Optional[int] = ..., rounds: _Optional[int] = ..., quorum: _Optional[int] = ..., seed: _Optional[int] = ..., verify: _Optional[float] = ..., platform: _Optional[str] = ..., openblas_coretype: _Optional[str] = ..., retain_rounds: _Optional[int] = ..., initial_model: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., norm_limit: _Optional[float] = ..., private: bool = ..., processes: _Optional[int] = ..., origin: _Optional[str] = ..., keep_bytes: _Optional[int] = ..., tolerance: _Optional[float] = ..., sites: _Optional[_Iterable[str]] = ..., min_contributions: _Optional[int] = ..., round_deadline_ms: _Optional[int] = ..., extensions_max: _Optional[int] = ..., on_shortfall: _Optional[str] = ..., verifies_when_idle: bool = ..., spares: _Optional[int] = ..., elastic: bool = ..., mode: _Optional[_Union[TrainMode, str]] = ...) -> None: ...
 
 class JobSpec(_message.Message):
     __slots__ = ("name", "type", "task_data", "task", "train", "bundle_digest", "gang", "dag", "array", "sweep", "min_at_sites")

@@ -83,7 +83,7 @@ class ModelChunk(_message.Message):
     def __init__(self, chunk_id: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., version: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., blake3: _Optional[bytes] = ..., model_id: _Optional[bytes] = ..., model_blake3: _Optional[bytes] = ..., optimizer: _Optional[_Union[Optimizer, _Mapping]] = ..., base_model_id: _Optional[bytes] = ..., update_digest: _Optional[bytes] = ...) -> None: ...
 
 class GradientChunk(_message.Message):
-    __slots__ = ("job_id", "worker_id", "data", "round", "shard", "task_id", "lease_epoch", "offset", "crc32c", "total_bytes", "digest", "blake3", "model_blake3", "weight", "metrics_json", "shard_state_artifact", "platform_fingerprint", "no_data", "rows", "replayed_rounds", "compute_ms", "offered_digest", "holder", "sync_message", "sketch", "skipped", "repeated_ms", "state_holder", "is_final_state", "batches", "needs_main", "delay", "state_blake3", "raw")
+    __slots__ = ("job_id", "worker_id", "data", "round", "shard", "task_id", "lease_epoch", "offset", "crc32c", "total_bytes", "digest", "blake3", "model_blake3", "weight", "metrics_json", "shard_state_artifact", "platform_fingerprint", "no_data", "rows", "replayed_rounds", "compute_ms", "sync_message", "sketch", "skipped", "repeated_ms", "state_holder", "batches", "needs_main", "delay", "state_blake3", "raw", "offered_digest")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     WORKER_ID_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
@@ -105,19 +105,17 @@ class GradientChunk(_message.Message):
     ROWS_FIELD_NUMBER: _ClassVar[int]
     REPLAYED_ROUNDS_FIELD_NUMBER: _ClassVar[int]
     COMPUTE_MS_FIELD_NUMBER: _ClassVar[int]
-    OFFERED_DIGEST_FIELD_NUMBER: _ClassVar[int]
-    HOLDER_FIELD_NUMBER: _ClassVar[int]
     SYNC_MESSAGE_FIELD_NUMBER: _ClassVar[int]
     SKETCH_FIELD_NUMBER: _ClassVar[int]
     SKIPPED_FIELD_NUMBER: _ClassVar[int]
     REPEATED_MS_FIELD_NUMBER: _ClassVar[int]
     STATE_HOLDER_FIELD_NUMBER: _ClassVar[int]
-    IS_FINAL_STATE_FIELD_NUMBER: _ClassVar[int]
     BATCHES_FIELD_NUMBER: _ClassVar[int]
     NEEDS_MAIN_FIELD_NUMBER: _ClassVar[int]
     DELAY_FIELD_NUMBER: _ClassVar[int]
     STATE_BLAKE3_FIELD_NUMBER: _ClassVar[int]
     RAW_FIELD_NUMBER: _ClassVar[int]
+    OFFERED_DIGEST_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     worker_id: str
     data: bytes
@@ -139,20 +137,62 @@ class GradientChunk(_message.Message):
     rows: _types_pb2.RowSpan
     replayed_rounds: int
     compute_ms: int
-    offered_digest: bytes
-    holder: SlicePort
     sync_message: bytes
     sketch: bytes
     skipped: bool
     repeated_ms: int
     state_holder: SlicePort
-    is_final_state: bool
     batches: _types_pb2.BatchSpan
     needs_main: bool
     delay: int
     state_blake3: bytes
     raw: RawGradient
-    def __init__(self, job_id: _Optional[str] = ..., worker_id: _Optional[str] = ..., data: _Optional[bytes] = ..., round: _Optional[int] = ..., shard: _Optional[int] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., blake3: _Optional[bytes] = ..., model_blake3: _Optional[bytes] = ..., weight: _Optional[float] = ..., metrics_json: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ..., no_data: bool = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., replayed_rounds: _Optional[int] = ..., compute_ms: _Optional[int] = ..., offered_digest: _Optional[bytes] = ..., holder: _Optional[_Union[SlicePort, _Mapping]] = ..., sync_message: _Optional[bytes] = ..., sketch: _Optional[bytes] = ..., skipped: bool = ..., repeated_ms: _Optional[int] = ..., state_holder: _Optional[_Union[SlicePort, _Mapping]] = ..., is_final_state: bool = ..., batches: _Optional[_Union[_types_pb2.BatchSpan, _Mapping]] = ..., needs_main: bool = ..., delay: _Optional[int] = ..., state_blake3: _Optional[bytes] = ..., raw: _Optional[_Union[RawGradient, _Mapping]] = ...) -> None: ...
+    offered_digest: bytes
+    def __init__(self, job_id: _Optional[str] = ..., worker_id: _Optional[str] = ..., data: _Optional[bytes] = ..., round: _Optional[int] = ..., shard: _Optional[int] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., blake3: _Optional[bytes] = ..., model_blake3: _Optional[bytes] = ..., weight: _Optional[float] = ..., metrics_json: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ..., no_data: bool = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., replayed_rounds: _Optional[int] = ..., compute_ms: _Optional[int] = ..., sync_message: _Optional[bytes] = ..., sketch: _Optional[bytes] = ..., skipped: bool = ..., repeated_ms: _Optional[int] = ..., state_holder: _Optional[_Union[SlicePort, _Mapping]] = ..., batches: _Optional[_Union[_types_pb2.BatchSpan, _Mapping]] = ..., needs_main: bool = ..., delay: _Optional[int] = ..., state_blake3: _Optional[bytes] = ..., raw: _Optional[_Union[RawGradient, _Mapping]] = ..., offered_digest: _Optional[bytes] = ...) -> None: ...
+
+class OfferGradientRequest(_message.Message):
+    __slots__ = ("gradient", "holder")
+    GRADIENT_FIELD_NUMBER: _ClassVar[int]
+    HOLDER_FIELD_NUMBER: _ClassVar[int]
+    gradient: GradientChunk
+    holder: SlicePort
+    def __init__(self, gradient: _Optional[_Union[GradientChunk, _Mapping]] = ..., holder: _Optional[_Union[SlicePort, _Mapping]] = ...) -> None: ...
+
+class CompareGradientRequest(_message.Message):
+    __slots__ = ("job_id", "task_id", "lease_epoch", "round", "shard", "blake3", "sketch", "platform_fingerprint")
+    JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    TASK_ID_FIELD_NUMBER: _ClassVar[int]
+    LEASE_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    ROUND_FIELD_NUMBER: _ClassVar[int]
+    SHARD_FIELD_NUMBER: _ClassVar[int]
+    BLAKE3_FIELD_NUMBER: _ClassVar[int]
+    SKETCH_FIELD_NUMBER: _ClassVar[int]
+    PLATFORM_FINGERPRINT_FIELD_NUMBER: _ClassVar[int]
+    job_id: str
+    task_id: str
+    lease_epoch: int
+    round: int
+    shard: int
+    blake3: bytes
+    sketch: bytes
+    platform_fingerprint: bytes
+    def __init__(self, job_id: _Optional[str] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., round: _Optional[int] = ..., shard: _Optional[int] = ..., blake3: _Optional[bytes] = ..., sketch: _Optional[bytes] = ..., platform_fingerprint: _Optional[bytes] = ...) -> None: ...
+
+class CommitStateRequest(_message.Message):
+    __slots__ = ("job_id", "task_id", "lease_epoch", "id", "artifact", "is_final")
+    JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    TASK_ID_FIELD_NUMBER: _ClassVar[int]
+    LEASE_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    ARTIFACT_FIELD_NUMBER: _ClassVar[int]
+    IS_FINAL_FIELD_NUMBER: _ClassVar[int]
+    job_id: str
+    task_id: str
+    lease_epoch: int
+    id: StateId
+    artifact: str
+    is_final: bool
+    def __init__(self, job_id: _Optional[str] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., id: _Optional[_Union[StateId, _Mapping]] = ..., artifact: _Optional[str] = ..., is_final: bool = ...) -> None: ...
 
 class RawGradient(_message.Message):
     __slots__ = ("bits", "is_subtracted", "is_replay")
@@ -365,7 +405,7 @@ class StateChunk(_message.Message):
     def __init__(self, total_bytes: _Optional[int] = ..., data: _Optional[bytes] = ..., is_expected: bool = ..., blake3: _Optional[bytes] = ...) -> None: ...
 
 class NextShardsRequest(_message.Message):
-    __slots__ = ("job_id", "task_id", "lease_epoch", "wait_ms", "stop", "problem", "awaits_pace", "round", "distrusts_state")
+    __slots__ = ("job_id", "task_id", "lease_epoch", "wait_ms", "stop", "problem", "awaits_pace", "distrusts_state")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     LEASE_EPOCH_FIELD_NUMBER: _ClassVar[int]
@@ -373,7 +413,6 @@ class NextShardsRequest(_message.Message):
     STOP_FIELD_NUMBER: _ClassVar[int]
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
     AWAITS_PACE_FIELD_NUMBER: _ClassVar[int]
-    ROUND_FIELD_NUMBER: _ClassVar[int]
     DISTRUSTS_STATE_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     task_id: str
@@ -382,9 +421,54 @@ class NextShardsRequest(_message.Message):
     stop: bool
     problem: ScriptProblem
     awaits_pace: bool
-    round: int
     distrusts_state: bool
-    def __init__(self, job_id: _Optional[str] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., wait_ms: _Optional[int] = ..., stop: bool = ..., problem: _Optional[_Union[ScriptProblem, _Mapping]] = ..., awaits_pace: bool = ..., round: _Optional[int] = ..., distrusts_state: bool = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., wait_ms: _Optional[int] = ..., stop: bool = ..., problem: _Optional[_Union[ScriptProblem, _Mapping]] = ..., awaits_pace: bool = ..., distrusts_state: bool = ...) -> None: ...
+
+class AwaitPaceRequest(_message.Message):
+    __slots__ = ("task_id", "lease_epoch", "round", "wait_ms")
+    TASK_ID_FIELD_NUMBER: _ClassVar[int]
+    LEASE_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    ROUND_FIELD_NUMBER: _ClassVar[int]
+    WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    task_id: str
+    lease_epoch: int
+    round: int
+    wait_ms: int
+    def __init__(self, task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., round: _Optional[int] = ..., wait_ms: _Optional[int] = ...) -> None: ...
+
+class AwaitPaceResponse(_message.Message):
+    __slots__ = ("pace", "is_round_over")
+    PACE_FIELD_NUMBER: _ClassVar[int]
+    IS_ROUND_OVER_FIELD_NUMBER: _ClassVar[int]
+    pace: bytes
+    is_round_over: bool
+    def __init__(self, pace: _Optional[bytes] = ..., is_round_over: bool = ...) -> None: ...
+
+class StopTrainingRequest(_message.Message):
+    __slots__ = ("task_id", "lease_epoch")
+    TASK_ID_FIELD_NUMBER: _ClassVar[int]
+    LEASE_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    task_id: str
+    lease_epoch: int
+    def __init__(self, task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ...) -> None: ...
+
+class StopTrainingResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ReportProblemRequest(_message.Message):
+    __slots__ = ("task_id", "lease_epoch", "problem")
+    TASK_ID_FIELD_NUMBER: _ClassVar[int]
+    LEASE_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    task_id: str
+    lease_epoch: int
+    problem: ScriptProblem
+    def __init__(self, task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., problem: _Optional[_Union[ScriptProblem, _Mapping]] = ...) -> None: ...
+
+class ReportProblemResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
 
 class ScriptProblem(_message.Message):
     __slots__ = ("refusal", "nondeterministic_operation")
@@ -395,7 +479,7 @@ class ScriptProblem(_message.Message):
     def __init__(self, refusal: _Optional[str] = ..., nondeterministic_operation: _Optional[str] = ...) -> None: ...
 
 class NextShardsResponse(_message.Message):
-    __slots__ = ("steps", "finished", "phase", "rounds", "rounds_committed", "model_version", "has_model", "may_offer", "step_after_end", "pins_shards", "must_restart", "pace")
+    __slots__ = ("steps", "finished", "phase", "rounds", "rounds_committed", "model_version", "has_model", "may_offer", "step_after_end", "pins_shards", "must_restart")
     STEPS_FIELD_NUMBER: _ClassVar[int]
     FINISHED_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
@@ -407,7 +491,6 @@ class NextShardsResponse(_message.Message):
     STEP_AFTER_END_FIELD_NUMBER: _ClassVar[int]
     PINS_SHARDS_FIELD_NUMBER: _ClassVar[int]
     MUST_RESTART_FIELD_NUMBER: _ClassVar[int]
-    PACE_FIELD_NUMBER: _ClassVar[int]
     steps: _containers.RepeatedCompositeFieldContainer[ShardStep]
     finished: bool
     phase: str
@@ -419,5 +502,4 @@ class NextShardsResponse(_message.Message):
     step_after_end: ShardStep
     pins_shards: bool
     must_restart: bool
-    pace: bytes
-    def __init__(self, steps: _Optional[_Iterable[_Union[ShardStep, _Mapping]]] = ..., finished: bool = ..., phase: _Optional[str] = ..., rounds: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., has_model: bool = ..., may_offer: bool = ..., step_after_end: _Optional[_Union[ShardStep, _Mapping]] = ..., pins_shards: bool = ..., must_restart: bool = ..., pace: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, steps: _Optional[_Iterable[_Union[ShardStep, _Mapping]]] = ..., finished: bool = ..., phase: _Optional[str] = ..., rounds: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., has_model: bool = ..., may_offer: bool = ..., step_after_end: _Optional[_Union[ShardStep, _Mapping]] = ..., pins_shards: bool = ..., must_restart: bool = ...) -> None: ...

@@ -501,14 +501,16 @@ class PinResponse(_message.Message):
     def __init__(self, value: _Optional[str] = ...) -> None: ...
 
 class UpdateCheckpointsRequest(_message.Message):
-    __slots__ = ("task_id", "lease_epoch", "update")
+    __slots__ = ("task_id", "lease_epoch", "update", "reads_trees")
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     LEASE_EPOCH_FIELD_NUMBER: _ClassVar[int]
     UPDATE_FIELD_NUMBER: _ClassVar[int]
+    READS_TREES_FIELD_NUMBER: _ClassVar[int]
     task_id: str
     lease_epoch: int
     update: _types_pb2.CheckpointUpdate
-    def __init__(self, task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., update: _Optional[_Union[_types_pb2.CheckpointUpdate, _Mapping]] = ...) -> None: ...
+    reads_trees: bool
+    def __init__(self, task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., update: _Optional[_Union[_types_pb2.CheckpointUpdate, _Mapping]] = ..., reads_trees: bool = ...) -> None: ...
 
 class UpdateCheckpointsResponse(_message.Message):
     __slots__ = ("status", "manifest_artifact", "version")

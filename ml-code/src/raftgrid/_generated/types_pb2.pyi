@@ -290,20 +290,22 @@ class TaskSpec(_message.Message):
     def __init__(self, resources: _Optional[_Union[Resources, _Mapping]] = ..., max_retries: _Optional[int] = ..., retries_given: bool = ..., start_timeout_ms: _Optional[int] = ..., run_timeout_ms: _Optional[int] = ..., deadline_unix_ms: _Optional[int] = ..., queue_ttl_ms: _Optional[int] = ..., constraints: _Optional[_Iterable[_Union[Constraint, _Mapping]]] = ..., priority: _Optional[int] = ..., env: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., bundle_artifact: _Optional[str] = ..., on_disconnect: _Optional[str] = ..., preferred_nodes: _Optional[_Iterable[str]] = ..., queue: _Optional[str] = ..., preferences: _Optional[_Iterable[_Union[Preference, _Mapping]]] = ..., spread_over: _Optional[str] = ..., preemptible: bool = ..., labels: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., depends_on: _Optional[_Iterable[_Union[Dependency, _Mapping]]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., requirements: _Optional[str] = ..., requirements_file: _Optional[str] = ..., legacy_agents: bool = ..., outputs: _Optional[_Iterable[str]] = ..., optional_outputs: _Optional[_Iterable[str]] = ..., image: _Optional[str] = ..., secrets: _Optional[_Iterable[str]] = ..., auxiliary: bool = ..., checkpoints: _Optional[_Union[CheckpointSpec, _Mapping]] = ..., gpus_if_any: _Optional[int] = ...) -> None: ...
 
 class CheckpointSpec(_message.Message):
-    __slots__ = ("path", "resume_args", "marker", "pattern", "quiet_ms", "resizable")
+    __slots__ = ("path", "resume_args", "marker", "pattern", "quiet_ms", "resizable", "keep_every")
     PATH_FIELD_NUMBER: _ClassVar[int]
     RESUME_ARGS_FIELD_NUMBER: _ClassVar[int]
     MARKER_FIELD_NUMBER: _ClassVar[int]
     PATTERN_FIELD_NUMBER: _ClassVar[int]
     QUIET_MS_FIELD_NUMBER: _ClassVar[int]
     RESIZABLE_FIELD_NUMBER: _ClassVar[int]
+    KEEP_EVERY_FIELD_NUMBER: _ClassVar[int]
     path: str
     resume_args: _containers.RepeatedScalarFieldContainer[str]
     marker: str
     pattern: str
     quiet_ms: int
     resizable: bool
-    def __init__(self, path: _Optional[str] = ..., resume_args: _Optional[_Iterable[str]] = ..., marker: _Optional[str] = ..., pattern: _Optional[str] = ..., quiet_ms: _Optional[int] = ..., resizable: bool = ...) -> None: ...
+    keep_every: int
+    def __init__(self, path: _Optional[str] = ..., resume_args: _Optional[_Iterable[str]] = ..., marker: _Optional[str] = ..., pattern: _Optional[str] = ..., quiet_ms: _Optional[int] = ..., resizable: bool = ..., keep_every: _Optional[int] = ...) -> None: ...
 
 class CheckpointStatus(_message.Message):
     __slots__ = ("owner", "created_ms", "version", "stored_ms", "newest", "failures", "warning", "notes")
@@ -344,20 +346,22 @@ class CheckpointUpdate(_message.Message):
     def __init__(self, begin: bool = ..., commit: _Optional[_Union[SnapshotCommit, _Mapping]] = ..., warning: _Optional[str] = ..., note: _Optional[str] = ..., refusal: _Optional[str] = ..., discard: bool = ..., damaged_version: _Optional[int] = ...) -> None: ...
 
 class SnapshotCommit(_message.Message):
-    __slots__ = ("manifest_artifact", "chunk_artifacts", "newest", "has_new_checkpoint", "is_final", "tree_bytes")
+    __slots__ = ("manifest_artifact", "is_tree", "chunk_artifacts", "newest", "has_new_checkpoint", "is_final", "tree_bytes")
     MANIFEST_ARTIFACT_FIELD_NUMBER: _ClassVar[int]
+    IS_TREE_FIELD_NUMBER: _ClassVar[int]
     CHUNK_ARTIFACTS_FIELD_NUMBER: _ClassVar[int]
     NEWEST_FIELD_NUMBER: _ClassVar[int]
     HAS_NEW_CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
     IS_FINAL_FIELD_NUMBER: _ClassVar[int]
     TREE_BYTES_FIELD_NUMBER: _ClassVar[int]
     manifest_artifact: int
+    is_tree: bool
     chunk_artifacts: _containers.RepeatedScalarFieldContainer[int]
     newest: str
     has_new_checkpoint: bool
     is_final: bool
     tree_bytes: int
-    def __init__(self, manifest_artifact: _Optional[int] = ..., chunk_artifacts: _Optional[_Iterable[int]] = ..., newest: _Optional[str] = ..., has_new_checkpoint: bool = ..., is_final: bool = ..., tree_bytes: _Optional[int] = ...) -> None: ...
+    def __init__(self, manifest_artifact: _Optional[int] = ..., is_tree: bool = ..., chunk_artifacts: _Optional[_Iterable[int]] = ..., newest: _Optional[str] = ..., has_new_checkpoint: bool = ..., is_final: bool = ..., tree_bytes: _Optional[int] = ...) -> None: ...
 
 class Limits(_message.Message):
     __slots__ = ("memory_bytes", "processes", "cpu_milli")

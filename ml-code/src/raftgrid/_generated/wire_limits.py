@@ -184,8 +184,14 @@ PIN_BYTES_MAX = 32 << 10
 STORING_MS_MAX = 30 * 60 * 1_000
 """How long a task that was stopped may take to store its outputs, in milliseconds."""
 
+TREE_CHUNK_BYTES_MAX = 16 << 20
+"""Largest chunk of a tree, in bytes."""
+
+PAGE_REFERENCES_MAX = 2_048
+"""Chunks that one page of a tree keeps."""
+
 SNAPSHOT_CHUNKS_MAX = 16_384
-"""Different chunks in one snapshot of a checkpoint folder. Each file has at least one."""
+"""Chunks in one snapshot from before format 5."""
 
 SENT_JOB_FILE_BYTES_MAX = 1 << 20
 """Bytes of a job file that a client sends, together with its settings."""

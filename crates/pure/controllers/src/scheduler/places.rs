@@ -1,5 +1,5 @@
 //! Gives a gang that starts again its former nodes, each with its former rank. A node keeps the
-//! files of its rank, so it restores less. Part of the planner.
+//! files of its rank, so it restores less.
 //!
 //! The state machine numbers the placed members in the order of their indexes, and the planner
 //! places the first members. So the position of a node in a placement is its rank.
@@ -7,9 +7,6 @@
 use raftgrid_proto::v1::{AttemptEnd, AttemptRecord, TaskRow};
 
 use super::hosts::HostId;
-use super::planner::{Gate, Planner};
-use super::reservations::fits;
-use super::shapes::ShapeId;
 
 /// Where a member of a gang ran last.
 #[derive(Clone, Debug)]
@@ -35,25 +32,6 @@ impl Place {
         }
         let rank = place.rank as usize;
         Some(Self { generation: place.generation, rank, node_id: node_id.clone() })
-    }
-}
-
-impl Planner {
-    /// Returns the host of the place, if it can take a task of the shape now.
-    pub(super) fn former_host(
-        &mut self,
-        shape: ShapeId,
-        place: &Place,
-        gate: &mut dyn Gate,
-    ) -> Option<HostId> {
-        self.probes += 1;
-        let host = self.hosts.find(&place.node_id)?;
-        let entry = self.hosts.get(host);
-        let task = &self.shapes.get(shape).task;
-        let can_take = entry.takes_work()
-            && fits(&self.reserved, self.requester(shape).as_ref(), host, task, &entry.node)
-            && gate.is_reachable(&place.node_id);
-        can_take.then_some(host)
     }
 }
 

@@ -11,7 +11,8 @@ use raftgrid_proto::v1::{Node, Resources, Task};
 use raftgrid_state_machine::predicates;
 
 use super::hosts::HostId;
-use super::planner::Planner;
+use super::places::Place;
+use super::planner::{Gate, Planner};
 use super::reserved_nodes::{Requester, Reservation};
 use super::shapes::ShapeId;
 
@@ -77,6 +78,23 @@ impl Planner {
             self.hosts.improve(host);
         }
         self.stale = true;
+    }
+
+    /// Returns a gang member's former host, if it is free and not reserved for another.
+    pub(super) fn former_host(
+        &mut self,
+        shape: ShapeId,
+        place: &Place,
+        gate: &mut dyn Gate,
+    ) -> Option<HostId> {
+        self.probes += 1;
+        let host = self.hosts.find(&place.node_id)?;
+        let entry = self.hosts.get(host);
+        let task = &self.shapes.get(shape).task;
+        let can_take = entry.takes_work()
+            && fits(&self.reserved, self.requester(shape).as_ref(), host, task, &entry.node)
+            && gate.is_reachable(&place.node_id);
+        can_take.then_some(host)
     }
 }
 

@@ -165,6 +165,8 @@ impl View {
             | Table::Archive
             | Table::ArchivedRound
             | Table::Checkpoints
+            | Table::ChunkByDigest
+            | Table::Hold
             | Table::LogPiece
             | Table::ArtifactByJob
             | Table::ArtifactReference
@@ -432,6 +434,10 @@ impl View {
             ArtifactState::ARTIFACT_DELETING => Some(Removal::Deleting(row.expires_ms)),
             ArtifactState::ARTIFACT_COMMITTED if row.kind == LOG_KIND && row.expires_ms != 0 => {
                 Some(Removal::Expires(row.expires_ms.saturating_add(LOG_KEPT_MS)))
+            }
+            // Its writer holds it. If a page keeps it too, only the hold ends.
+            ArtifactState::ARTIFACT_COMMITTED if row.has_chunk() && row.expires_ms != 0 => {
+                Some(Removal::Expires(row.expires_ms))
             }
             // No contribution refers to this state yet. The first one that does attaches it to its
             // job, and the state then no longer expires.

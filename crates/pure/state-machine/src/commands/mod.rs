@@ -18,7 +18,7 @@ use raftgrid_proto::v1::Command_oneof_kind as Kind;
 
 use crate::error::{Fault, Handled};
 use crate::machine::Machine;
-use crate::versions::WHOLE_LOGS;
+use crate::versions::{TREES, WHOLE_LOGS};
 
 pub(crate) use access::tokens::check_proof;
 pub use artifacts::artifact_deletion::{BUNDLE_KIND, LOG_KIND, SHARD_STATE_KIND, UPDATE_KIND};
@@ -53,6 +53,17 @@ pub fn minimum_version(kind: &Kind) -> u64 {
             crate::next_version::SINCE
         }
         Kind::write_log(_) => WHOLE_LOGS,
+        Kind::add_fragment(_)
+        | Kind::commit_tree(_)
+        | Kind::share_artifact(_)
+        | Kind::meet_peers(_) => TREES,
+        Kind::begin_artifact(begin) if begin.has_chunk() => TREES,
+        Kind::update_checkpoints(it) if it.get_update().get_commit().is_tree => TREES,
+        _ if tasks::checkpoint_folders::keeps_checkpoints(kind) => TREES,
+        Kind::submit_job(it) if training::modes::is_named_in(it.get_spec()) => TREES,
+        Kind::put_schedule(it) if training::modes::is_named_in(it.get_schedule().get_job()) => {
+            TREES
+        }
         Kind::submit_task(_)
         | Kind::assign(_)
         | Kind::start(_)
@@ -200,6 +211,10 @@ fn handle(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
         Kind::begin_artifact(command) => artifacts::uploads::begin(machine, command),
         Kind::commit_artifact(command) => artifacts::uploads::commit(machine, command),
         Kind::delete_artifact(command) => artifacts::artifact_deletion::delete(machine, command),
+        Kind::add_fragment(command) => artifacts::uploads::add_fragment(machine, command),
+        Kind::commit_tree(command) => artifacts::trees::commit(machine, command),
+        Kind::share_artifact(command) => artifacts::sharing::share(machine, command),
+        Kind::meet_peers(command) => tasks::peers::name_port(machine, command),
         Kind::add_receipts(command) => artifacts::uploads::add_receipts(machine, command),
         Kind::archive_rounds(command) => training::archive::add_segment(machine, command),
         Kind::recode_artifact(command) => artifacts::recode::recode(machine, command),

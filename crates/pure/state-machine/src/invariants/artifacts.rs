@@ -36,7 +36,7 @@ pub(super) fn check_fragments(
 }
 
 /// Invariant 13 for artifacts that are made of others: each input of a lineage is committed, and so
-/// is each chunk of a snapshot.
+/// is each chunk of a tree.
 pub(super) fn check_lineages(
     rows: &dyn Rows,
     violations: &mut Vec<String>,

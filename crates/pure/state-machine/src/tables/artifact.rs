@@ -1,5 +1,6 @@
-//! Writes the rows of artifacts with their index by job, and counts what they take for each
-//! principal and replica. No other module writes `Artifact`, `ArtifactByJob` and `Usage`.
+//! Writes the rows of artifacts with their indexes, and counts what they take for each principal
+//! and replica. No other module writes `Artifact`, `ArtifactByJob`, `ChunkByDigest`, `Hold` and
+//! `Usage`.
 //!
 //! An artifact counts until its deletion starts. A derived one takes nothing.
 
@@ -22,6 +23,7 @@ impl ArtifactTable {
         let old = read::artifact(&machine.rows, row.artifact_id)?;
         account(machine, old.as_ref(), Some(row))?;
         index_by_job(machine, old.as_ref(), Some(row));
+        index_chunk(machine, old.as_ref(), Some(row))?;
         let row = ArtifactRow { revision: machine.position.get(), ..row.clone() };
         machine.put(Table::Artifact, keys::number(row.artifact_id), &row);
         Ok(())
@@ -31,6 +33,7 @@ impl ArtifactTable {
         let old = read::artifact(&machine.rows, artifact_id)?;
         account(machine, old.as_ref(), None)?;
         index_by_job(machine, old.as_ref(), None);
+        index_chunk(machine, old.as_ref(), None)?;
         machine.delete(Table::Artifact, keys::number(artifact_id));
         Ok(())
     }
@@ -79,6 +82,39 @@ fn index_by_job(machine: &mut Machine<'_>, old: Option<&ArtifactRow>, new: Optio
     if let Some(key) = after {
         machine.put_bytes(Table::ArtifactByJob, key, Vec::new());
     }
+}
+
+/// Updates `ChunkByDigest` and `Hold`. If several chunks have the same bytes, the one that was
+/// begun or committed last is found.
+fn index_chunk(
+    machine: &mut Machine<'_>,
+    old: Option<&ArtifactRow>,
+    new: Option<&ArtifactRow>,
+) -> Result<(), RowsError> {
+    let is_chunk =
+        |row: &&ArtifactRow| row.has_chunk() && row.state != ArtifactState::ARTIFACT_DELETING;
+    let [old, new] = [old, new].map(|row| row.filter(is_chunk));
+    let [old_hold, new_hold] = [old, new].map(|row| row.and_then(hold_key));
+    if old_hold != new_hold {
+        old_hold.into_iter().for_each(|key| machine.delete(Table::Hold, key));
+        new_hold.into_iter().for_each(|key| machine.put_bytes(Table::Hold, key, Vec::new()));
+    }
+    let Some(row) = new.or(old).filter(|row| !row.get_chunk().is_root) else { return Ok(()) };
+    let key = keys::chunk(&row.blake3, row.get_chunk().is_private, &row.principal);
+    let id = keys::number(row.artifact_id);
+    if new.is_none() {
+        if machine.rows.get(Table::ChunkByDigest, &key)?.is_some_and(|found| *found == *id) {
+            machine.delete(Table::ChunkByDigest, key);
+        }
+    } else if old.is_none_or(|old| old.state != row.state) {
+        machine.put_bytes(Table::ChunkByDigest, key, id);
+    }
+    Ok(())
+}
+
+fn hold_key(row: &ArtifactRow) -> Option<Vec<u8>> {
+    let holder = &row.get_chunk().holder;
+    (!holder.is_empty()).then(|| [keys::holds_of(holder), keys::number(row.artifact_id)].concat())
 }
 
 /// Updates the counters for a change of an artifact's row.

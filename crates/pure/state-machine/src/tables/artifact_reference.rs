@@ -25,7 +25,7 @@ pub(crate) enum Reference<'a> {
     Lineage(u64),
     /// The sequence of a job, and a round that it keeps.
     KeptRound(u64, u64),
-    /// The id of a snapshot's manifest.
+    /// The id of a tree, of one of its pages, or of a snapshot's manifest.
     Snapshot(u64),
 }
 
@@ -93,6 +93,22 @@ impl ArtifactReferences {
         artifact_id: u64,
     ) -> Result<Option<u64>, RowsError> {
         Self::find(rows, artifact_id, LINEAGE)
+    }
+
+    /// Returns up to `most` pages and trees that keep this chunk, the newest first.
+    pub(crate) fn pages_above(
+        rows: &dyn Rows,
+        artifact_id: u64,
+        most: usize,
+    ) -> Result<Vec<u64>, RowsError> {
+        let prefix = [&keys::number(artifact_id)[..], &[SNAPSHOT]].concat();
+        let end = keys::after_prefix(&prefix);
+        let mut pages = Vec::new();
+        rows.scan_back(Table::ArtifactReference, &prefix, &end, &mut |key, _| {
+            pages.extend(keys::last_number(key));
+            pages.len() < most
+        })?;
+        Ok(pages)
     }
 
     pub(crate) fn is_in_kept_round(rows: &dyn Rows, artifact_id: u64) -> Result<bool, RowsError> {

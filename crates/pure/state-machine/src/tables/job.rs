@@ -34,6 +34,14 @@ impl JobTable {
         Ok(Self::put(machine, row))
     }
 
+    /// Writes a job with a spec of another size, which its group pays for. Its revision stays.
+    pub(crate) fn rewrite(machine: &mut Machine<'_>, row: &JobRow) -> Result<(), RowsError> {
+        let old = read::job(&machine.rows, row.sequence)?;
+        GroupTable::count(&mut machine.rows, old.as_ref(), Some(row))?;
+        machine.put(Table::Job, keys::number(row.sequence), row);
+        Ok(())
+    }
+
     pub(crate) fn retention_key(row: &JobRow) -> Vec<u8> {
         keys::retention_of(
             &row.get_job().principal,

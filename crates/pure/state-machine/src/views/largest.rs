@@ -16,21 +16,22 @@ pub fn largest(
     count: usize,
 ) -> Result<Vec<(String, u64)>, RowsError> {
     let mut stored = BTreeMap::new();
-    let mut snapshots = Vec::new();
+    let mut parents = BTreeMap::new();
     read::each(rows, Table::Artifact, &[], &[], |row: ArtifactRow| {
         let has_files = row.state == ArtifactState::ARTIFACT_COMMITTED && !row.has_lineage();
         if has_files && is_in_group(&row.principal, group) {
             let name = row.names.first().map_or(&row.name, |it| &it.name).clone();
-            snapshots.extend(row.chunks.iter().map(|chunk| (*chunk, row.artifact_id)));
+            parents.extend(row.chunks.iter().map(|chunk| (*chunk, row.artifact_id)));
             stored.insert(row.artifact_id, (row.job_id, name, row.total_bytes));
         }
         true
     })?;
-    let snapshot_of: BTreeMap<u64, u64> = snapshots.into_iter().collect();
     let mut sums = BTreeMap::<String, u64>::new();
     for (id, (_, _, bytes)) in &stored {
-        let (job_id, name, _) = &stored[snapshot_of.get(id).unwrap_or(id)];
-        *sums.entry(owner(rows, *id, job_id, name)?).or_default() += bytes;
+        // A chunk counts for the newest tree that keeps it.
+        let top = std::iter::successors(Some(id), |id| parents.get(id)).last().unwrap_or(id);
+        let (job_id, name, _) = &stored[top];
+        *sums.entry(owner(rows, *top, job_id, name)?).or_default() += bytes;
     }
     let mut all = Vec::from_iter(sums);
     all.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));

@@ -6,6 +6,7 @@ mod archive;
 mod artifacts;
 mod audit;
 mod checkpoints;
+mod chunks;
 mod cluster;
 mod compute_hours;
 mod curves;
@@ -24,10 +25,12 @@ mod largest;
 mod logs;
 mod nodes;
 mod open_round;
+mod peers;
 mod queues;
 mod replay;
 mod schedules;
 mod secrets;
+mod sharing;
 mod tasks;
 mod timeline;
 mod tokens;
@@ -44,6 +47,7 @@ pub use artifacts::{
 };
 pub use audit::audit;
 pub use checkpoints::{job_checkpoints, task_checkpoints};
+pub use chunks::{client_address, locate_chunk};
 pub use cluster::{digest, members, members_with_removed, meta};
 pub use compute_hours::group_usage;
 pub use curves::job_curves;
@@ -73,11 +77,13 @@ pub use largest::largest;
 pub use logs::{log_piece_before, log_piece_from};
 pub use nodes::{NodePage, get_node, list_nodes, node_row, node_rows};
 pub use open_round::open_round;
+pub use peers::peers;
 pub use queues::{get_queue, list_queues};
 use raftgrid_proto::limits::PAGE_ROWS_MAX;
 pub use replay::job_replay;
 pub use schedules::{SchedulePage, list_schedules, schedule_row};
 pub use secrets::{list_secrets, secret_ciphertext};
+pub use sharing::is_shared_with;
 pub use tasks::{
     TaskFilter, TaskPage, count_tasks, encoded_task, get_task, list_encoded_tasks, list_tasks,
     task_row, task_rows, tasks_of_job, tasks_of_node,

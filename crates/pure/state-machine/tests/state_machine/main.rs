@@ -61,6 +61,7 @@ mod tasks;
 mod timeline;
 mod tokens;
 mod trainings;
+mod trees;
 #[cfg(feature = "next-version")]
 mod upgrade;
 mod values;

@@ -33,8 +33,8 @@ use futures::future::{Either, select};
 use grpcio::{MethodType, RpcStatusCode};
 use raftgrid_proto::v1::{AccessRole, CallerIdentity, Consistency, ProofKind};
 use raftgrid_rpc::methods::{
-    ETCD_CAMPAIGN, ETCD_LOCK, GET_ARTIFACT, GET_MODEL, HEARTBEAT, NEXT_SHARDS, POLL_TASK,
-    QUORUM_POLL_STREAM, Rpc, STREAM_LOGS,
+    ETCD_CAMPAIGN, ETCD_LOCK, GET_ARTIFACT, GET_FRAGMENT, GET_MODEL, HEARTBEAT, NEXT_SHARDS,
+    POLL_TASK, PUT_FRAGMENT, QUORUM_POLL_STREAM, Rpc, STREAM_LOGS,
 };
 use raftgrid_rpc::rule::{Need, Rule, role_name};
 use raftgrid_rpc::token::Token;
@@ -286,15 +286,22 @@ impl Grant {
         if !delay.is_zero() {
             sleep(core, delay).await;
         }
-        let is_download =
-            [GET_MODEL.method.name, GET_ARTIFACT.method.name, STREAM_LOGS.method.name]
-                .contains(&self.method.path);
+        let is_download = [
+            GET_MODEL.method.name,
+            GET_ARTIFACT.method.name,
+            GET_FRAGMENT.method.name,
+            STREAM_LOGS.method.name,
+        ]
+        .contains(&self.method.path);
         let waits_for_turn =
             [ETCD_LOCK.method.name, ETCD_CAMPAIGN.method.name].contains(&self.method.path);
         let is_lighthouse = self.method.path == QUORUM_POLL_STREAM.method.name;
         let (kind, total) = match self.method.ty {
             MethodType::Unary if waits_for_turn => ("watches", limits::WATCHES_MAX),
             MethodType::Unary => return Ok(()),
+            MethodType::ClientStreaming if self.method.path == PUT_FRAGMENT.method.name => {
+                ("uploads of fragments", limits::FRAGMENT_UPLOADS_MAX)
+            }
             MethodType::ClientStreaming => ("uploads", limits::UPLOADS_MAX),
             MethodType::ServerStreaming if is_download => ("downloads", limits::DOWNLOADS_MAX),
             MethodType::ServerStreaming => ("watches", limits::WATCHES_MAX),

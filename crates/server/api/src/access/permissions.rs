@@ -54,7 +54,10 @@ pub(super) fn check(
         }
         Target::Artifact(name) => {
             let info = views::artifact(rows, name)?;
-            owned("artifact", name, info.as_ref().map(|info| info.principal.clone()))?;
+            // The state machine refuses changes to what another group shares.
+            if !info.as_ref().map_or(Ok(false), |info| views::is_shared(rows, info, group))? {
+                owned("artifact", name, info.as_ref().map(|info| info.principal.clone()))?;
+            }
             info.map_or(Ok(()), |info| check_not_private(identity, name, &info))
         }
         Target::Keys { from, to } if owns_range(group, from, to.as_deref()) => Ok(()),
@@ -73,7 +76,8 @@ fn check_not_private(
     name: &str,
     info: &ArtifactInfo,
 ) -> Result<(), Refusal> {
-    if info.principal == identity.principal || !is_undeclared(&info.kind, &info.name) {
+    let is_private = info.is_private || is_undeclared(&info.kind, &info.name);
+    if info.principal == identity.principal || !is_private {
         return Ok(());
     }
     let owner = &info.principal;

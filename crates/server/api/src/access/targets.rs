@@ -121,10 +121,23 @@ targets! {
         given(&it.task_id).map(Target::Task),
         (it.part == ModelPart::PART_UPDATE_SLICES).then(|| attempt(&it.task_id, it.lease_epoch))
     ];
-    GradientChunk, InitModelChunk
+    GradientChunk, InitModelChunk, CompareGradientRequest, CommitStateRequest
         => |it| [attempt(&it.task_id, it.lease_epoch), given(&it.job_id).map(Target::Job)];
+    OfferGradientRequest => |it| [
+        attempt(&it.get_gradient().task_id, it.get_gradient().lease_epoch),
+        given(&it.get_gradient().job_id).map(Target::Job)
+    ];
+    AwaitPaceRequest, StopTrainingRequest, ReportProblemRequest
+        => |it| [attempt(&it.task_id, it.lease_epoch)];
 
-    PutArtifactChunk => |it| [named("artifact", &it.name)];
+    PutArtifactChunk => |it| [named("artifact", &it.name), holder(it.get_chunk().get_holder())];
+    BeginChunkRequest => |it| [holder(it.get_chunk().get_holder())];
+    // The replica compares the caller with the chunk's writer.
+    FragmentPart => |_| [];
+    CommitTree => |it| [named("artifact", &it.name), holder(it.get_holder())];
+    LocateChunkRequest, FragmentRange => |it| [Target::Artifact(it.artifact_id.to_string())];
+    MeetPeers => |it| [attempt(&it.task_id, it.lease_epoch)];
+    ShareArtifact => |it| [Target::Artifact(it.name.clone())];
     GetArtifactRequest, StatArtifactRequest, DeleteArtifactRequest
         => |it| [Target::Artifact(it.artifact.clone())];
     NameArtifactRequest => |it| [Target::Artifact(it.artifact.clone()), named("name", &it.name)];
@@ -219,6 +232,10 @@ fn token(id: &str) -> Option<Target> {
 
 fn attempt(task_id: &str, epoch: u64) -> Target {
     Target::Attempt { task_id: task_id.to_owned(), epoch }
+}
+
+fn holder(holder: &Holder) -> Option<Target> {
+    given(&holder.task_id).map(|task_id| attempt(&task_id, holder.lease_epoch))
 }
 
 fn key(key: &[u8]) -> Target {

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use protobuf::Message;
 use raftgrid_proto::v1::*;
-use raftgrid_replica::ports::{ArtifactMeta, Purpose, Uploaded};
+use raftgrid_replica::ports::{ArtifactMeta, CallError, Purpose, Uploaded};
 use raftgrid_rpc::methods;
+use raftgrid_state_machine::Rows;
 
 use crate::calls::{find, propose, read};
 use crate::context::Context;
@@ -27,6 +29,7 @@ pub(crate) fn register(router: Router) -> Router {
         .unary(&methods::LIST_ARTIFACTS, list)
         .unary(&methods::DELETE_ARTIFACT, delete)
         .unary(&methods::NAME_ARTIFACT, name)
+        .unary(&methods::SHARE_ARTIFACT, share)
 }
 
 impl UploadChunk for PutArtifactChunk {
@@ -41,8 +44,12 @@ impl UploadChunk for PutArtifactChunk {
             }
         }
         let blake3 = optional_digest("blake3", &self.blake3)?;
-        if blake3.is_some() && (self.job_id.is_empty() || !self.name.is_empty()) {
-            return Err(invalid("blake3", "is only for the state of a shard, without a name"));
+        let may_have_blake3 = self.name.is_empty() && (self.has_chunk() || !self.job_id.is_empty());
+        if blake3.is_some() && !may_have_blake3 {
+            return Err(invalid(
+                "blake3",
+                "is only for a chunk or a shard's state, without a name",
+            ));
         }
         if self.get_keep() != 0 && !self.get_versioned() {
             return Err(invalid("keep", "requires `versioned`"));
@@ -56,6 +63,7 @@ impl UploadChunk for PutArtifactChunk {
                 keep: self.get_keep(),
                 request_id: self.take_request_id(),
                 blake3,
+                chunk: self.chunk.take(),
             }),
             total_bytes: (self.get_total_bytes() > 0).then_some(self.get_total_bytes()),
             digest: self.take_digest(),
@@ -90,11 +98,9 @@ async fn put(
             response.set_existing(existing);
             Ok(response)
         }
-        Received::Stored(Uploaded::Ack(_) | Uploaded::Value { .. }) | Received::Progress(_) => {
-            Err(Failure::from(raftgrid_replica::ports::CallError::Internal(
-                "the replica stored an artifact as something else".to_owned(),
-            )))
-        }
+        Received::Stored(_) | Received::Progress(_) => Err(Failure::from(CallError::Internal(
+            "the replica stored an artifact as something else".to_owned(),
+        ))),
     });
     let answer = with_largest(&core, &context, answer).await;
     (stream, answer)
@@ -114,7 +120,10 @@ async fn get(
         let artifact = pin_to_group(&core, &context, artifact).await?;
         let bytes = core.ports.bytes.clone();
         let open = move || {
-            let download = bytes.open_artifact(&artifact)?;
+            let download = match request.raw {
+                true => bytes.open_artifact(&artifact)?,
+                false => bytes.open_content(&artifact)?,
+            };
             let (digest, blake3) = digests_of(download.as_ref());
             let head = ArtifactChunk {
                 total_bytes: download.total_bytes(),
@@ -144,9 +153,14 @@ async fn pin_to_group(core: &Core, context: &Context, artifact: String) -> Answe
         return Ok(artifact);
     }
     let view = read(core, Consistency::LOCAL).await?;
-    let info =
-        views::artifact(&*view.rows, &artifact)?.filter(|info| context.sees(&info.principal));
+    let info = views::artifact(&*view.rows, &artifact)?;
+    let info = info.filter(|info| may_read(context, &*view.rows, info));
     info.map(|info| info.artifact_id).ok_or_else(|| not_found("artifact", &artifact))
+}
+
+fn may_read(context: &Context, rows: &dyn Rows, info: &ArtifactInfo) -> bool {
+    let is_shared = |group| views::is_shared(rows, info, group).unwrap_or(false);
+    context.sees(&info.principal) || context.group().is_some_and(is_shared)
 }
 
 async fn stat(
@@ -208,6 +222,17 @@ async fn name(
     Ok(response)
 }
 
+async fn share(
+    core: Arc<Core>,
+    context: Context,
+    request: ShareArtifact,
+) -> Answer<ShareArtifactResponse> {
+    validate::name("name", &request.name)?;
+    let reply = propose(&core, &context, "", Command_oneof_kind::share_artifact(request)).await?;
+    let corrupt = |error| CallError::Internal(format!("the reply does not decode: {error}"));
+    Ok(ShareArtifactResponse::parse_from_bytes(&reply.data).map_err(corrupt)?)
+}
+
 async fn list(
     core: Arc<Core>,
     context: Context,
@@ -227,7 +252,7 @@ async fn list(
     if !request.get_name().is_empty() {
         validate::name("name", request.get_name())?;
         let mut versions = views::artifact_versions(&*view.rows, request.get_name())?;
-        versions.retain(|info| context.sees(&info.principal));
+        versions.retain(|info| may_read(&context, &*view.rows, info));
         response.set_artifacts(versions.into());
         return Ok(response);
     }

@@ -19,4 +19,5 @@ pub(crate) mod secret;
 pub(crate) mod session;
 pub(crate) mod task;
 pub(crate) mod torchft;
+pub(crate) mod tree;
 pub(crate) mod watch;

@@ -199,7 +199,17 @@ async fn update_checkpoints(
     let reply =
         propose(&core, &context, "", Command_oneof_kind::update_checkpoints(command)).await?;
     let corrupt = |error| CallError::Internal(format!("the reply does not decode: {error}"));
-    Ok(UpdateCheckpointsResponse::parse_from_bytes(&reply.data).map_err(corrupt)?)
+    let response = UpdateCheckpointsResponse::parse_from_bytes(&reply.data).map_err(corrupt)?;
+    if !request.reads_trees && response.manifest_artifact != 0 {
+        let rows = crate::calls::read_at(&core, reply.position).await?.rows;
+        let snapshot = views::artifact(&*rows, &response.manifest_artifact.to_string())?;
+        // It would take the snapshot for a damaged one.
+        if snapshot.is_some_and(|info| info.is_tree) {
+            let why = "this worker can't read the newest snapshot; upgrade this worker";
+            return Err(CallError::Unavailable(why.to_owned()).into());
+        }
+    }
+    Ok(response)
 }
 
 async fn list(

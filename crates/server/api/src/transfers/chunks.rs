@@ -15,6 +15,7 @@ use sha2::{Digest, Sha256};
 use crate::calls::read;
 use crate::context::Context;
 use crate::failure::{Answer, Failure, invalid};
+use crate::resources::pool::Gate;
 use crate::resources::resumable_uploads::{Key, PartialUpload, Progress};
 use crate::serving::streams::{Incoming, Outgoing};
 use crate::shared::Core;
@@ -35,6 +36,8 @@ impl UploadHead {
         let has_blake3 = match &self.purpose {
             Purpose::Gradient(meta) => meta.blake3.is_some(),
             Purpose::Artifact(meta) => meta.blake3.is_some(),
+            // Its chunk has one.
+            Purpose::Fragment { .. } => true,
             Purpose::InitModel(_) | Purpose::Value => false,
         };
         has_blake3 || !self.digest.is_empty()
@@ -47,9 +50,9 @@ pub(crate) fn optional_digest(name: &str, field: &[u8]) -> Answer<Option<[u8; 32
     digest.transpose().map_err(|_| invalid(name, "must have 32 bytes"))
 }
 
-/// Returns the SHA-256 and the BLAKE3 of a download. One of them is empty.
+/// Returns the SHA-256 and the BLAKE3 of a download. At least one of them is empty.
 pub(crate) fn digests_of(download: &dyn Download) -> (Vec<u8>, Vec<u8>) {
-    let digest = download.digest().to_vec();
+    let digest = if download.has_digest() { download.digest().to_vec() } else { Vec::new() };
     match download.algorithm() {
         Algorithm::Sha256 => (digest, Vec::new()),
         Algorithm::Blake3 => (Vec::new(), digest),
@@ -98,10 +101,10 @@ pub(crate) async fn receive<C: UploadChunk>(
     let Some(mut first) = stream.next().await? else {
         return Err(invalid("data", "the stream has no chunks"));
     };
-    let _permit = core.uploads.admit()?;
     let mut chunk = Part::take_from(&mut first);
     let key = key_of(&context.caller, &first);
     let head = first.head(context)?;
+    let _permit = gate_of(core, &head.purpose).admit()?;
     check_head(&head)?;
     if matches!(&head.purpose, Purpose::Gradient(meta) if meta.lease_epoch == 0) {
         // Its round is that of the model that the sender got last. A follower may not have applied
@@ -159,6 +162,13 @@ pub(crate) async fn receive<C: UploadChunk>(
     }
     drop(open_stream);
     finish(core, upload).await
+}
+
+fn gate_of<'a>(core: &'a Core, purpose: &Purpose) -> &'a Gate {
+    match purpose {
+        Purpose::Fragment { .. } => &core.fragment_uploads,
+        _ => &core.uploads,
+    }
 }
 
 fn check_head(head: &UploadHead) -> Answer<()> {

@@ -65,9 +65,11 @@ pub(crate) async fn store_out_of_line(
             digest: digest.to_vec(),
             ..KvStoredValue::default()
         }),
-        Uploaded::Ack(_) | Uploaded::Artifact { .. } => Err(Failure::from(CallError::Internal(
-            "the replica stored a value as something else".to_owned(),
-        ))),
+        Uploaded::Ack(_) | Uploaded::Artifact { .. } | Uploaded::Fragment { .. } => {
+            Err(Failure::from(CallError::Internal(
+                "the replica stored a value as something else".to_owned(),
+            )))
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Artifacts of a replica: how their bytes are encoded, stored, repaired, moved and deleted.
 
+pub(crate) mod chunks;
 pub(crate) mod copies;
 pub(crate) mod corrupt;
 pub(crate) mod decode;
@@ -16,4 +17,5 @@ pub(crate) mod rereplicate;
 pub(crate) mod scrubber;
 pub(crate) mod sources;
 pub(crate) mod store;
+pub(crate) mod tree_reader;
 pub(crate) mod unresponsive;

@@ -15,6 +15,17 @@ use crate::artifacts::store::{
 };
 use crate::ports::CallError;
 
+/// Where a new artifact can go.
+struct Choice {
+    /// `None` for plain copies.
+    coding: Option<Coding>,
+    /// The replicas with space. The first `live` of them have answered lately.
+    candidates: Vec<u64>,
+    live: usize,
+    /// How many plain copies make it durable.
+    copy_count: usize,
+}
+
 impl Artifacts {
     /// Begins an artifact and makes it durable on as many replicas as the cluster needs to survive
     /// its number of failures. Encodes it over the live voters, or stores plain copies if the
@@ -26,38 +37,14 @@ impl Artifacts {
         digest: [u8; 32],
     ) -> Result<PlacedArtifact, CallError> {
         let total_bytes = written.total_bytes();
-        let status = self.handle.status();
-        let failures = placement::failures_survived(status.conf.voters.len());
         let nodes = placement::candidates(self.node, &self.keepers()?, placement_salt(&digest));
-        // The copy of a learner is no substitute for that of a voter.
-        let is_learner = status.learner && nodes.contains(&self.node);
-        let copy_count = placement::copies(status.conf.voters.len()) + usize::from(is_learner);
-        let budgets = self.check_budget(description, total_bytes, &nodes)?;
         let mut failed: BTreeSet<u64> = BTreeSet::new();
-        let mut full: BTreeSet<u64> = BTreeSet::new();
         loop {
-            let (candidates, live) = self.rank_candidates(&nodes, &full, &failed);
-            let coding = Coding::choose(live, failures, total_bytes);
-            let copies = coding.is_copies() || !self.settings.coded;
-            let bytes_each = if copies {
-                total_bytes
-            } else {
-                Layout::new(coding, total_bytes).fragment_bytes()
-            };
-            let before = full.len();
-            let lacks_space =
-                |node: &&u64| budgets.get(*node).is_some_and(|budget| *budget < bytes_each);
-            full.extend(candidates.iter().filter(lacks_space));
-            if full.len() > before {
-                let others = nodes.len() - full.len();
-                if others < copy_count {
-                    return Err(too_few_with_space(&full, others, bytes_each));
-                }
-                continue;
-            }
-            if copies {
+            let Choice { coding, candidates, live, copy_count } =
+                self.choose(description, total_bytes, &nodes, &failed)?;
+            let Some(coding) = coding else {
                 return self.place_copies(description, written, digest, &candidates, copy_count);
-            }
+            };
             let layout = Layout::new(coding, total_bytes);
             let placement = &candidates[..coding.fragments()];
             let begun = self.begin(description, total_bytes, digest, placement, coding)?;
@@ -70,8 +57,8 @@ impl Artifacts {
             match self.encode(&whole, layout, files, &candidates[..live], priority)? {
                 EncodeOutcome::Complete(receipts) => {
                     // A reader on this replica then needs no fragments of other replicas. The state
-                    // of a shard is read only if its trainer is lost.
-                    if description.kind != SHARD_STATE_KIND {
+                    // of a shard is read only if its trainer is lost, and a chunk as fragments.
+                    if description.kind != SHARD_STATE_KIND && description.chunk.is_none() {
                         self.files.cache().keep(written, artifact_id)?;
                     }
                     return Ok(PlacedArtifact { artifact_id, digest, total_bytes, receipts });
@@ -82,6 +69,60 @@ impl Artifacts {
                     failed.extend(refused);
                     self.abandon(artifact_id);
                 }
+            }
+        }
+    }
+
+    /// Returns the code of a chunk, and the replica of each fragment. It prefers none, and the same
+    /// chunk gets the same ones again, so a repeated upload finds its fragments.
+    pub(super) fn place_for_writer(
+        &self,
+        description: &Description,
+        total_bytes: u64,
+        digest: [u8; 32],
+    ) -> Result<(Coding, Vec<u64>), CallError> {
+        let nodes = placement::candidates(0, &self.keepers()?, placement_salt(&digest));
+        let Choice { coding, mut candidates, live, copy_count } =
+            self.choose(description, total_bytes, &nodes, &BTreeSet::new())?;
+        let copies = copy_count.max(placement::copies_wanted(live));
+        let coding = coding.unwrap_or(Coding::copies(copies - 1));
+        if candidates.len() < coding.fragments() {
+            return Err(CallError::Unavailable("too few replicas can store a chunk".to_owned()));
+        }
+        candidates.truncate(coding.fragments());
+        Ok((coding, candidates))
+    }
+
+    /// Chooses among `nodes`, and avoids those that have `failed`.
+    fn choose(
+        &self,
+        description: &Description,
+        total_bytes: u64,
+        nodes: &[u64],
+        failed: &BTreeSet<u64>,
+    ) -> Result<Choice, CallError> {
+        let status = self.handle.status();
+        let failures = placement::failures_survived(status.conf.voters.len());
+        // The copy of a learner is no substitute for that of a voter.
+        let is_learner = status.learner && nodes.contains(&self.node);
+        let copy_count = placement::copies(status.conf.voters.len()) + usize::from(is_learner);
+        let budgets = self.check_budget(description, total_bytes, nodes)?;
+        let mut full: BTreeSet<u64> = BTreeSet::new();
+        loop {
+            let (candidates, live) = self.rank_candidates(nodes, &full, failed);
+            let coding = Some(Coding::choose(live, failures, total_bytes))
+                .filter(|coding| !coding.is_copies() && self.settings.coded);
+            let bytes_each = coding.map_or(total_bytes, |it| it.fragment_bytes(total_bytes));
+            let before = full.len();
+            let lacks_space =
+                |node: &&u64| budgets.get(*node).is_some_and(|budget| *budget < bytes_each);
+            full.extend(candidates.iter().filter(lacks_space));
+            if full.len() == before {
+                return Ok(Choice { coding, candidates, live, copy_count });
+            }
+            let others = nodes.len() - full.len();
+            if others < copy_count {
+                return Err(too_few_with_space(&full, others, bytes_each));
             }
         }
     }

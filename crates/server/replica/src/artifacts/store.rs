@@ -13,7 +13,7 @@ use raftgrid_fragments::{FragmentReader, FragmentStore, file_number};
 use raftgrid_os::clock::Clock;
 use raftgrid_os::digest::Algorithm;
 use raftgrid_proto::v1::{
-    ArtifactRow, ArtifactState, BeginArtifact, Command, Command_oneof_kind, CommandProof,
+    ArtifactRow, ArtifactState, BeginArtifact, ChunkUse, Command, Command_oneof_kind, CommandProof,
     DeleteArtifact, Outcome, Receipt,
 };
 use raftgrid_raft_driver::RaftHandle;
@@ -116,6 +116,8 @@ pub(crate) struct Description {
     /// Bytes of other artifacts that travel before this one is committed. It expires that much
     /// later.
     pub waits_for_bytes: u64,
+    /// Set for a chunk of a tree.
+    pub chunk: Option<ChunkUse>,
 }
 
 /// An artifact whose bytes are durable. The command that commits it carries these fields.
@@ -228,6 +230,7 @@ impl Artifacts {
         ));
         begin.set_versioned(description.versioned);
         begin.set_keep(description.keep);
+        begin.chunk = description.chunk.clone().into();
         if !description.unbudgeted {
             begin.set_principal_bytes_max(self.settings.principal_bytes_max);
         }
@@ -245,6 +248,12 @@ impl Artifacts {
             Outcome::OTHER_GROUP => Err(CallError::OtherGroup(reply.message)),
             Outcome::TOKEN_INVALID => Err(CallError::TokenInvalid(reply.message)),
             Outcome::STALE_LEASE => Err(CallError::StaleLease(reply.message)),
+            Outcome::NOT_FOUND if description.chunk.is_some() => {
+                Err(CallError::NotFound(reply.message))
+            }
+            Outcome::INVALID if description.chunk.is_some() => {
+                Err(CallError::Invalid(reply.message))
+            }
             _ => Err(CallError::Precondition(reply.message)),
         }
     }

@@ -8,20 +8,24 @@ use std::time::Duration;
 use crossbeam::channel::Sender;
 use parking_lot::Mutex;
 use raftgrid_proto::v1::{
-    Command, Command_oneof_kind, CommandReply, ExplainTaskResponse, HeartbeatRequest,
-    HeartbeatResponse, MemberRow, NextShardsRequest, NextShardsResponse, PollTaskRequest,
-    PollTaskResponse, PutMember, RecomputeRoundResponse,
+    AwaitPaceRequest, AwaitPaceResponse, BeginChunkRequest, BeginChunkResponse, Command,
+    Command_oneof_kind, CommandReply, ExplainTaskResponse, HeartbeatRequest, HeartbeatResponse,
+    MemberRow, NextShardsRequest, NextShardsResponse, PollTaskRequest, PollTaskResponse, PutMember,
+    RecomputeRoundResponse,
 };
 use raftgrid_raft_driver::{PeerVersions, RaftHandle, Runner};
 use raftgrid_state_machine::watched::Watched;
 use raftgrid_state_machine::{Table, views};
+use raftgrid_trees::limits::{ENTRIES_MAX, TAR_ENTRIES_MAX};
 use slog::warn;
 
+use crate::artifacts::chunks::FragmentUpload;
 use crate::artifacts::copies::ServedFragment;
 use crate::artifacts::gc::GcStop;
 use crate::artifacts::incoming::{AnnouncedFragment, IncomingFragment};
 use crate::artifacts::repairing_reader::RepairingReader;
 use crate::artifacts::store::Artifacts;
+use crate::artifacts::tree_reader::TreeReader;
 use crate::leader::backoff::TaskBackoffs;
 use crate::leader::inbox::LeaderInbox;
 use crate::leader::questions::Question;
@@ -211,6 +215,23 @@ impl Replica {
         (self.open_snapshot)(min_index)
     }
 
+    /// Like `DataPlane::open_content`, for the one reader that takes a tree of any size. Blocks.
+    pub fn open_for_export(&self, artifact_id: u64) -> Result<Box<dyn Download>, CallError> {
+        self.open_as_file(&artifact_id.to_string(), ENTRIES_MAX)
+    }
+
+    fn open_as_file(
+        &self,
+        artifact: &str,
+        entries_max: usize,
+    ) -> Result<Box<dyn Download>, CallError> {
+        let row = views::find_artifact(self.views.view().0.as_ref(), artifact)?;
+        match row.filter(|row| row.is_tree) {
+            Some(row) => Ok(Box::new(TreeReader::open(&self.artifacts, row, entries_max)?)),
+            None => self.open_artifact(artifact),
+        }
+    }
+
     /// Stops all threads, dependents first. Does nothing if the replica is stopped.
     pub fn stop(&self) {
         let running = self.running.lock().take();
@@ -310,6 +331,14 @@ impl Leader for Replica {
         self.shard_polls.next_shards(request, done);
     }
 
+    fn reject_state(&self, request: NextShardsRequest, done: Callback<NextShardsResponse>) {
+        self.shard_polls.reject_state(request, done);
+    }
+
+    fn await_pace(&self, request: AwaitPaceRequest, done: Callback<AwaitPaceResponse>) {
+        self.shard_polls.await_pace(request, done);
+    }
+
     fn explain(&self, task_id: String, done: Callback<Option<ExplainTaskResponse>>) {
         let refusal = self.uploads.space_refusals.reason(&task_id);
         let refusal = refusal
@@ -333,7 +362,25 @@ impl DataPlane for Replica {
         total_bytes: Option<u64>,
         digest: Option<Vec<u8>>,
     ) -> Result<Box<dyn Upload>, CallError> {
-        self.uploads.begin(caller, purpose, total_bytes, digest)
+        match purpose {
+            Purpose::Fragment { chunk } => {
+                Ok(Box::new(FragmentUpload::begin(&self.artifacts, caller, chunk, total_bytes)?))
+            }
+            purpose => self.uploads.begin(caller, purpose, total_bytes, digest),
+        }
+    }
+
+    fn begin_chunk(
+        &self,
+        caller: &Caller,
+        request: &BeginChunkRequest,
+    ) -> Result<BeginChunkResponse, CallError> {
+        self.proposals.disk_space.check()?;
+        self.artifacts.begin_chunk(caller, request)
+    }
+
+    fn open_content(&self, artifact: &str) -> Result<Box<dyn Download>, CallError> {
+        self.open_as_file(artifact, TAR_ENTRIES_MAX)
     }
 
     fn open_model(&self, query: &ModelQuery) -> Result<OpenedModel, CallError> {

@@ -131,6 +131,7 @@ impl Uploads {
             confined: caller.confined,
             versioned: meta.versioned,
             keep: meta.keep,
+            chunk: meta.chunk,
             ..Description::default()
         };
         let placed = self.artifacts.place(&description, file.writer, digest)?;
@@ -179,7 +180,7 @@ fn algorithm_for(purpose: &Purpose) -> Algorithm {
         Purpose::Gradient(_) | Purpose::Artifact(ArtifactMeta { blake3: Some(_), .. }) => {
             Algorithm::Blake3
         }
-        Purpose::Artifact(_) | Purpose::InitModel(_) | Purpose::Value => Algorithm::Sha256,
+        _ => Algorithm::Sha256,
     }
 }
 
@@ -227,7 +228,7 @@ impl PendingUpload {
         let blake3 = match &self.purpose {
             Purpose::Gradient(meta) => meta.blake3,
             Purpose::Artifact(meta) => meta.blake3,
-            Purpose::InitModel(_) | Purpose::Value => None,
+            Purpose::InitModel(_) | Purpose::Value | Purpose::Fragment { .. } => None,
         };
         if algorithm_for(&self.purpose) == Algorithm::Sha256 {
             return self.writer.finish(self.total_bytes, sha256.as_deref());
@@ -246,6 +247,9 @@ impl PendingUpload {
         match self.purpose {
             Purpose::Artifact(meta) => done(uploads.finish_artifact(&caller, meta, file)),
             Purpose::Value => done(uploads.finish_value(caller, file)),
+            Purpose::Fragment { .. } => {
+                done(Err(CallError::Internal("a fragment is no file".into())))
+            }
             Purpose::Gradient(meta) => Gradient::new(uploads, caller, *meta, file, done).finish(),
             Purpose::InitModel(meta) => {
                 InitialModel::new(uploads, caller, meta, file, done).finish()

@@ -35,13 +35,16 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("recovery", &["crashpoint", "fragments", "proto", "raft-driver", "state-machine", "store"]),
     ("store-rocks", &["store"]),
     ("fragments", &["proto", "crashpoint", "os"]),
+    // Reaches the cluster only through a trait.
+    ("trees", &["proto", "fragments", "os"]),
     // Knows one folder, and nothing about the cluster.
-    ("checkpoints", &["proto", "os"]),
-    ("folder-simulator", &["proto", "checkpoints"]),
-    ("worker", &["proto", "aggregation", "checkpoints", "config", "crashpoint", "os"]),
+    ("checkpoints", &["proto", "os", "trees"]),
+    ("folder-simulator", &["proto", "checkpoints", "trees"]),
+    ("worker", &["proto", "aggregation", "checkpoints", "config", "crashpoint", "os", "trees"]),
     (
         "replica",
         &[
+            "trees",
             "raft-driver",
             "state-machine",
             "controllers",
@@ -72,7 +75,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "transport-proto",
         ],
     ),
-    ("client", &["proto", "rpc", "os"]),
+    ("client", &["proto", "rpc", "os", "trees"]),
     // Starts and stops compiled programs, and calls them to get their state.
     ("local-cluster", &["client", "os", "proto", "rpc", "terminal"]),
     // Implements the replica's `Peers`.
@@ -94,7 +97,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     // Forwards calls of Python programs, with the retries of `client`.
     (
         "worker-rpc",
-        &["proto", "aggregation", "grpc", "rpc", "client", "worker", "crashpoint", "os"],
+        &["proto", "aggregation", "grpc", "rpc", "client", "worker", "crashpoint", "os", "trees"],
     ),
     // Derives the configuration of each part of `controld`, and starts none.
     (
@@ -129,6 +132,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "aggregation",
             "worker",
             "fragments",
+            "trees",
             "proto",
             "os",
         ],
@@ -164,6 +168,8 @@ const ARROWS: &[(&str, &[&str])] = &[
             "fragments",
             "job-files",
             "local-cluster",
+            "mirror",
+            "trees",
             "proto",
             "recovery",
             "rpc",

@@ -203,6 +203,7 @@ fn train_parts(train: &TrainSpec) -> Value {
         verifies_when_idle: _,
         spares: _,
         elastic: _,
+        mode: _,
         platform: _,
         openblas_coretype: _,
         retain_rounds: _,

@@ -71,6 +71,7 @@ pub(crate) fn run(shared: &Shared, lease: &LeaseId, task: &Task, control: &Contr
         scope.spawn(move || writer.follow(&ended));
         attempt.run().unwrap_or_else(SetupError::exit)
     });
+    shared.table.shelves.remove(lease);
     if attempt.user.is_some() {
         // The folder stays for a while, and later tasks of the group have the same user.
         if let Err(error) = task_user::close(&folder) {

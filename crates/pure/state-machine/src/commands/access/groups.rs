@@ -1,7 +1,7 @@
 //! Keeps groups apart. The API can't check these rules without a race.
 //!
 //! * A spec or command refers only to tasks, jobs and artifacts of its own group. This rule doesn't
-//!   apply to trusted commands (`Machine::is_trusted`).
+//!   apply to trusted commands (`Machine::is_trusted`), or to inputs that another group shares.
 //! * All versions of a name belong to one group.
 //! * A task, job or schedule reserves the ids and names that begin with its own id and a slash.
 
@@ -89,6 +89,14 @@ pub(crate) fn check_artifact(
     row.map_or(Ok(()), |row| check_owner(group, "artifact", artifact, &row.principal))
 }
 
+/// A task may also read what another group shares with its own.
+fn check_input(machine: &Machine<'_>, group: &str, artifact: &str) -> Result<(), Fault> {
+    match views::find_artifact(&machine.rows, artifact)? {
+        Some(row) if views::is_shared_with(&machine.rows, row.artifact_id, group)? => Ok(()),
+        Some(_) | None => check_artifact(machine, group, artifact),
+    }
+}
+
 /// Checks everything that a task of `group` refers to.
 pub(crate) fn check_task_spec(
     machine: &Machine<'_>,
@@ -102,7 +110,7 @@ pub(crate) fn check_task_spec(
     }
     spec.depends_on.iter().try_for_each(|other| check_task(machine, group, &other.task_id))?;
     let inputs = artifact_use::inputs_of_task(task_type, task_data);
-    inputs.iter().try_for_each(|input| check_artifact(machine, group, input))?;
+    inputs.iter().try_for_each(|input| check_input(machine, group, input))?;
     check_artifact(machine, group, &spec.bundle_artifact)
 }
 

@@ -16,7 +16,8 @@ use crate::versions::OWNERS_AND_RESULTS;
 use crate::{read, views};
 
 /// What follows the id of a task or a job in the names of its results.
-const RESULTS: [&str; 5] = ["outputs", "files", "earlier", "checkpoints", "model"];
+const RESULTS: [&str; 6] =
+    ["outputs", "files", "earlier", "checkpoints", "kept-checkpoints", "model"];
 
 /// The object that a command changes.
 enum Target<'a> {
@@ -45,6 +46,7 @@ fn target_of(kind: &Kind) -> Option<Target<'_>> {
         | Kind::pause_schedule(PauseSchedule { schedule_id, .. })
         | Kind::fire_schedule(FireSchedule { schedule_id, .. }) => Target::Schedule(schedule_id),
         Kind::remove_artifact(command) => Target::Artifact(&command.artifact),
+        Kind::share_artifact(command) => Target::Artifact(&command.name),
         _ => return None,
     })
 }
@@ -69,6 +71,7 @@ pub(crate) fn check(machine: &Machine<'_>, kind: &Kind) -> Result<(), Fault> {
     match kind {
         Kind::begin_artifact(upload) => check_new_version(machine, &upload.name, upload.keep),
         Kind::name_artifact(command) => check_new_version(machine, &command.name, command.keep),
+        Kind::commit_tree(command) => check_new_version(machine, &command.name, command.keep),
         Kind::put_schedule(put) => {
             check_target(machine, &Target::Schedule(&put.get_schedule().schedule_id))
         }

@@ -15,7 +15,7 @@ use raftgrid_proto::v1::{
 use super::{derived_artifacts, names};
 use crate::commands::lookup;
 use crate::error::{Fault, Handled};
-use crate::limits::NAMED_BYTES_MAX;
+use crate::limits::{NAMED_BYTES_MAX, PAGES_DELETED_MAX};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{ambiguous, in_use, not_found, precondition};
@@ -52,6 +52,11 @@ pub(crate) fn delete(machine: &mut Machine<'_>, command: &DeleteArtifact) -> Han
                 "artifact {number} is not being deleted, and its bytes may be in use"
             )))
         }
+        (ArtifactState::ARTIFACT_COMMITTED, false) if row.has_chunk() => {
+            check_hold_is_over(machine, &row)?;
+            end_hold(machine, row)?;
+            Ok(machine.ok())
+        }
         (ArtifactState::ARTIFACT_BEGUN | ArtifactState::ARTIFACT_COMMITTED, false) => {
             check_unused(machine, &row)?;
             check_not_needed(find_reference(&machine.rows, number)?, &number.to_string())?;
@@ -60,6 +65,52 @@ pub(crate) fn delete(machine: &mut Machine<'_>, command: &DeleteArtifact) -> Han
             Ok(machine.ok())
         }
     }
+}
+
+fn check_hold_is_over(machine: &Machine<'_>, row: &ArtifactRow) -> Result<(), Fault> {
+    let chunk = row.get_chunk();
+    let task = read::task(&machine.rows, chunk.task_sequence)?;
+    let has_lease =
+        chunk.lease_epoch != 0 && task.is_some_and(|it| it.open_epoch == chunk.lease_epoch);
+    if has_lease || !(1..=machine.now_ms()).contains(&row.expires_ms) {
+        return Err(precondition(format!("chunk {} is still needed", row.artifact_id)));
+    }
+    Ok(())
+}
+
+/// Ends the hold of a chunk's writer. The chunk is deleted unless a page keeps it.
+pub(crate) fn end_hold(machine: &mut Machine<'_>, mut row: ArtifactRow) -> Result<(), Fault> {
+    let chunk = row.mut_chunk();
+    chunk.holder.clear();
+    chunk.task_sequence = 0;
+    chunk.lease_epoch = 0;
+    row.expires_ms = 0;
+    release(machine, row)
+}
+
+/// Lets go of the chunks of a tree or a page. The pages of a large tree are left to the leader, so
+/// that no command takes long.
+fn free_chunks(machine: &mut Machine<'_>, owner: u64, chunks: &[u64]) -> Result<(), Fault> {
+    let mut deleted_pages = 0;
+    for id in chunks {
+        let page = read::artifact(&machine.rows, *id)?;
+        let Some(mut page) = page.filter(|row| row.has_chunk() && !row.chunks.is_empty()) else {
+            end_reference(machine, &id.to_string(), Reference::Snapshot(owner))?;
+            continue;
+        };
+        ArtifactReferences::remove(machine, *id, Reference::Snapshot(owner))?;
+        if page.expires_ms != 0 || ArtifactReferences::exist(&machine.rows, *id)? {
+            continue;
+        }
+        if deleted_pages < PAGES_DELETED_MAX {
+            deleted_pages += 1;
+            release(machine, page)?;
+        } else {
+            page.expires_ms = machine.now_ms();
+            ArtifactTable::put(machine, &page)?;
+        }
+    }
+    Ok(())
 }
 
 /// Refuses to delete the value of a key, and what belongs to the ledger of a job that hasn't ended.
@@ -112,9 +163,7 @@ pub(crate) fn start_deleting(machine: &mut Machine<'_>, mut row: ArtifactRow) ->
     if ArtifactReferences::find_lineage(&machine.rows, row.artifact_id)?.is_some() {
         return release(machine, row);
     }
-    for chunk in row.take_chunks() {
-        end_reference(machine, &chunk.to_string(), Reference::Snapshot(row.artifact_id))?;
-    }
+    free_chunks(machine, row.artifact_id, &row.take_chunks())?;
     row.state = ArtifactState::ARTIFACT_DELETING;
     row.expires_ms = machine.now_ms();
     ArtifactTable::put(machine, &row)?;
@@ -328,6 +377,8 @@ pub(crate) fn end_reference(
         return Ok(());
     }
     match read::artifact(&machine.rows, artifact_id)? {
+        // Its writer holds it.
+        Some(row) if row.has_chunk() && row.expires_ms != 0 => Ok(()),
         Some(row)
             if row.state == ArtifactState::ARTIFACT_COMMITTED
                 && (row.released || row.kind == BUNDLE_KIND) =>

@@ -60,7 +60,10 @@ pub(crate) fn put(machine: &mut Machine<'_>, entry: &NameRow) {
         }
         None => machine.delete(Table::ArtifactByName, key.clone()),
     }
-    machine.put(Table::Name, key, entry);
+    // Another group may take a name without versions.
+    let readers =
+        if entry.versions.is_empty() { Default::default() } else { entry.readers.clone() };
+    machine.put(Table::Name, key, &NameRow { readers, ..entry.clone() });
 }
 
 /// Deletes the row of a name that has no versions. Its numbers may then be used again.

@@ -1,4 +1,4 @@
-//! BeginArtifact, CommitArtifact and AddReceipts: how an artifact is made durable.
+//! BeginArtifact, CommitArtifact, AddFragment and AddReceipts: how an artifact is made durable.
 //!
 //! An artifact is committed when enough replicas have confirmed with a receipt that they hold their
 //! part of it. Its id is the position of BeginArtifact, so no two artifacts share a file.
@@ -10,12 +10,12 @@ use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, ID_BYTES_MAX};
 use raftgrid_proto::outputs;
 use raftgrid_proto::v1::{
-    AddReceipts, ArtifactRow, ArtifactState, BeginArtifact, CommandReply, CommitArtifact, Lineage,
-    MemberRow, Outcome, Receipt,
+    AddFragment, AddReceipts, ArtifactRow, ArtifactState, BeginArtifact, CommandReply,
+    CommitArtifact, Lineage, MemberRow, Outcome, Receipt,
 };
 
 use super::artifact_deletion::{CHECKPOINT_KIND, OUTPUT_KIND};
-use super::{artifact_deletion, derived_artifacts, name_versions, names};
+use super::{artifact_deletion, chunks, derived_artifacts, name_versions, names};
 use crate::coding::{self, Code};
 use crate::commands::access::groups;
 use crate::commands::lookup;
@@ -27,7 +27,7 @@ use crate::read;
 use crate::reply::{invalid, precondition, refuse};
 use crate::tables::{ArtifactTable, fragment_bytes};
 use crate::text_limits::{check_bytes, check_digest};
-use crate::versions::WHOLE_RESULTS;
+use crate::versions::{TREES, WHOLE_RESULTS};
 
 pub(crate) fn begin(machine: &mut Machine<'_>, command: &BeginArtifact) -> Handled {
     if !command.name.is_empty() {
@@ -50,6 +50,9 @@ pub(crate) fn begin(machine: &mut Machine<'_>, command: &BeginArtifact) -> Handl
     }
     if coded {
         coding::check(command.code_id, command.placement.len())?;
+    }
+    if command.has_chunk() && machine.has_version(TREES) {
+        return begin_chunk(machine, command);
     }
     let (job_sequence, principal) = find_owner(machine, command)?;
     groups::check_name(machine, group_of(&principal), &command.name)?;
@@ -86,6 +89,15 @@ pub(crate) fn begin(machine: &mut Machine<'_>, command: &BeginArtifact) -> Handl
     check_space(machine, &row, command.principal_bytes_max)?;
     ArtifactTable::put(machine, &row)?;
     Ok(CommandReply { id: artifact_id.to_string(), number: artifact_id, ..machine.ok() })
+}
+
+fn begin_chunk(machine: &mut Machine<'_>, command: &BeginArtifact) -> Handled {
+    let (row, reply) = chunks::begin(machine, command)?;
+    if let Some(row) = row {
+        check_space(machine, &row, command.principal_bytes_max)?;
+        ArtifactTable::put(machine, &row)?;
+    }
+    Ok(reply)
 }
 
 /// A new artifact has one digest, and a derived one has none.
@@ -259,7 +271,9 @@ pub(crate) fn commit_by_receipts(
     }
     set_holders(&mut row, counted);
     row.state = ArtifactState::ARTIFACT_COMMITTED;
-    if row.name.is_empty() {
+    if row.has_chunk() {
+        chunks::hold_stored(machine, &mut row)?;
+    } else if row.name.is_empty() {
         ArtifactTable::put(machine, &row)?;
     } else {
         let name = row.name.clone();
@@ -419,6 +433,27 @@ fn add_fragments(
     row.receipts = RepeatedField::from_vec(kept);
     ArtifactTable::put(machine, &row)?;
     Ok(machine.ok())
+}
+
+/// Records the receipt of one replica for a chunk. When all have one, it commits the chunk, and the
+/// reply's number is 1.
+pub(crate) fn add_fragment(machine: &mut Machine<'_>, command: &AddFragment) -> Handled {
+    let mut row = lookup::artifact(machine, command.artifact_id)?;
+    let receipt = command.get_receipt();
+    if !row.has_chunk() || !row.placement.contains(&receipt.node_id) {
+        return Err(precondition(format!("artifact {} needs no such fragment", row.artifact_id)));
+    }
+    if row.state == ArtifactState::ARTIFACT_BEGUN {
+        row.receipts.retain(|known| known.node_id != receipt.node_id);
+        row.receipts.push(receipt.clone());
+        if row.receipts.len() < row.placement.len() {
+            ArtifactTable::put(machine, &row)?;
+            return Ok(machine.ok());
+        }
+    }
+    let receipts = row.receipts.to_vec();
+    commit_by_receipts(machine, row, &receipts)?;
+    Ok(CommandReply { number: 1, ..machine.ok() })
 }
 
 pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitArtifact) -> Handled {

@@ -4,12 +4,13 @@
 use raftgrid_proto::v1::{RetentionClass, SetClusterVersion};
 
 use super::first_gpus;
+use crate::commands::training::modes;
 use crate::error::{ApplyError, Fault, Handled};
 use crate::machine::Machine;
 use crate::reply::precondition;
 use crate::rows::{Rows as _, Table};
 use crate::tables::{JobTable, TaskTable};
-use crate::versions::{CLUSTER_VERSION, OWNERS_AND_RESULTS, WHOLE_RESULTS};
+use crate::versions::{CLUSTER_VERSION, OWNERS_AND_RESULTS, TREES, WHOLE_RESULTS};
 use crate::{keys, read};
 
 /// Raises the cluster version, which never falls. A replica that doesn't know the new version
@@ -38,6 +39,9 @@ pub(crate) fn set_version(machine: &mut Machine<'_>, command: &SetClusterVersion
     }
     if (current + 1..=command.version).contains(&WHOLE_RESULTS) {
         first_gpus::note_all_nodes(machine)?;
+    }
+    if (current + 1..=command.version).contains(&TREES) {
+        modes::record_all(machine)?;
     }
     Ok(machine.ok())
 }

@@ -261,7 +261,10 @@ fn check_train(machine: &Machine<'_>, train: &TrainSpec) -> Result<(), Fault> {
     }
     check_bytes("spec.train.openblas_coretype", train.openblas_coretype.len(), NOTE_BYTES_MAX)?;
     if !train.initial_model.is_empty() {
-        lookup::committed_artifact(machine, "spec.train.initial_model", &train.initial_model)?;
+        let field = "spec.train.initial_model";
+        if lookup::committed_artifact(machine, field, &train.initial_model)?.is_tree {
+            return Err(invalid(field, "must be a file from `gridctl artifact push FILE`"));
+        }
         check_optimizer("spec.train.optimizer", train.get_optimizer())?;
     }
     check_combine("spec.train.combine", train.get_combine())?;

@@ -20,7 +20,7 @@ use crate::commands::lookup;
 use crate::commands::tasks::launch::{self, NewTask, create_member};
 use crate::commands::tasks::stand_ins;
 use crate::commands::training::origins::Origin;
-use crate::commands::training::{archive, rounds, sites};
+use crate::commands::training::{archive, modes, rounds, sites};
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::machine::Machine;
@@ -55,6 +55,9 @@ pub(super) fn create(
     parent_sequence: u64,
 ) -> Result<JobRow, Fault> {
     let mut spec = checked(machine, asked)?;
+    if let Some(train) = spec.train.as_mut() {
+        modes::infer(machine, train)?;
+    }
     let origin = Origin::of_spec(machine, spec.get_train())?;
     if let Some(origin) = &origin {
         inherit_seed(&mut spec, origin.job_row.get_job());
@@ -127,6 +130,7 @@ fn submitted_before(machine: &Machine<'_>, asked: &JobSpec, row: &JobRow) -> Han
     let job = row.get_job();
     let mut asked = asked.clone();
     inherit_seed(&mut asked, job);
+    modes::inherit(&mut asked, job.get_spec());
     step_inputs::resolve(&mut asked)?;
     if asked.bundle_digest.is_empty() {
         asked.bundle_digest = job.get_spec().bundle_digest.clone();

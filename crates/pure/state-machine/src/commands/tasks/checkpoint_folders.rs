@@ -6,7 +6,10 @@
 
 use raftgrid_proto::checkpoints::{chunk_name, owner};
 use raftgrid_proto::limits::ID_BYTES_MAX;
-use raftgrid_proto::v1::{CheckpointStatus, CheckpointsRow, NameVersion, TaskRow};
+use raftgrid_proto::v1::{
+    CheckpointStatus, CheckpointsRow, Command_oneof_kind as Kind, JobSpec, NameVersion, TaskRow,
+    TaskSpec,
+};
 
 use crate::commands::artifacts::{names, snapshots};
 use crate::commands::jobs::job_types::{COMMAND, PYTHON, TORCHRUN};
@@ -38,6 +41,24 @@ pub(crate) fn attach(machine: &mut Machine<'_>, task: &TaskRow) -> Result<(), Fa
     row.mut_status().failures = 0;
     put(machine, &row);
     Ok(())
+}
+
+/// Whether a command has a spec with `keep_every`.
+pub(crate) fn keeps_checkpoints(kind: &Kind) -> bool {
+    let of_task = |spec: &TaskSpec| spec.get_checkpoints().keep_every != 0;
+    let of_job = |spec: &JobSpec| {
+        of_task(spec.get_task()) || spec.dag.iter().any(|it| of_task(it.get_spec()))
+    };
+    match kind {
+        Kind::submit_task(command) => of_task(command.get_spec()),
+        Kind::submit_job(command) => of_job(command.get_spec()),
+        Kind::resume_job(command) => of_task(command.get_changes().get_task()),
+        Kind::put_schedule(command) => {
+            let schedule = command.get_schedule();
+            of_job(schedule.get_job()) || of_task(schedule.get_task().get_spec())
+        }
+        _ => false,
+    }
 }
 
 fn check(row: &TaskRow) -> Result<(), Fault> {

@@ -16,7 +16,7 @@ use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition};
 use crate::text_limits::{cut, encode};
-use crate::versions::WHOLE_RESULTS;
+use crate::versions::{TREES, WHOLE_RESULTS};
 
 pub(crate) fn update(machine: &mut Machine<'_>, command: &UpdateCheckpoints) -> Handled {
     let task = lookup::leased_task(machine, &command.task_id, command.epoch)?;
@@ -90,6 +90,13 @@ fn commit(
     let version = snapshots::add(machine, &owner, &task.get_task().principal, snapshot)?;
     if snapshot.has_new_checkpoint {
         checkpoint_folders::note_progress(row, task.open_epoch);
+    }
+    let keep_every = task.get_task().get_spec().get_checkpoints().keep_every;
+    if snapshot.has_new_checkpoint && keep_every != 0 && machine.has_version(TREES) {
+        row.checkpoints_stored += 1;
+        if row.checkpoints_stored.is_multiple_of(keep_every.into()) {
+            snapshots::keep(machine, &owner, snapshot.manifest_artifact)?;
+        }
     }
     if snapshot.is_final && machine.has_version(WHOLE_RESULTS) {
         row.final_epoch = task.open_epoch;

@@ -9,6 +9,7 @@ pub(crate) mod gangs;
 pub(crate) mod launch;
 pub(crate) mod lifecycle;
 pub(crate) mod logs;
+pub(crate) mod peers;
 pub(crate) mod pins;
 pub(crate) mod placement_spec;
 pub(crate) mod preemption;

@@ -1,0 +1,5 @@
+//! Tests of whole transfers, against a cluster in memory.
+
+mod cluster;
+mod formats;
+mod transfers;
