@@ -147,6 +147,8 @@ pub const STORING_MS_MAX: u64 = 30 * 60 * 1_000;
 
 /// Largest chunk of a tree, in bytes.
 pub const TREE_CHUNK_BYTES_MAX: usize = 16 << 20;
+/// Bytes of all files in a tree.
+pub const TREE_BYTES_MAX: u64 = 8 << 40;
 /// Chunks that one page of a tree keeps.
 pub const PAGE_REFERENCES_MAX: usize = 2_048;
 /// Chunks in one snapshot from before format 5.

@@ -85,6 +85,14 @@ pub fn replace_members(
                 row.receipts = receipts(&row);
                 layer.set(Table::Artifact, key, Some(encode(&row)));
             }
+            // Other rows refer to a chunk, and the leader's deletion removes them too.
+            ArtifactState::ARTIFACT_BEGUN if row.has_chunk() => {
+                row.placement = members.iter().map(|member| member.node_id).collect();
+                row.code_id = CODE_PLAIN_COPIES;
+                row.receipts.clear();
+                row.expires_ms = 1;
+                layer.set(Table::Artifact, key, Some(encode(&row)));
+            }
             ArtifactState::ARTIFACT_BEGUN => {
                 GroupTable::count(&mut layer, Some(&row), None)?;
                 layer.set(Table::Artifact, key, None);

@@ -361,7 +361,7 @@ pub const LEASED_HOLD_MS: u64 = 10 * 60 * 1_000;
 pub const USER_HOLD_MS: u64 = 24 * 60 * 60 * 1_000;
 /// Holds that one command ends. The others expire.
 pub const HOLDS_ENDED_MAX: usize = 16_384;
-/// Pages that are deleted with the page above them. The leader deletes the others.
+/// Pages that are deleted with a tree or a page above them. The leader deletes the others.
 pub const PAGES_DELETED_MAX: usize = 4;
 /// Pages and trees above a chunk that are searched for one that is shared.
 pub const SHARED_SEARCH_MAX: usize = 4_096;

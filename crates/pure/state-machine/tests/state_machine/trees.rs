@@ -2,7 +2,7 @@
 
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 use raftgrid_state_machine::limits::{LEASED_HOLD_MS, USER_HOLD_MS};
-use raftgrid_state_machine::{CLUSTER_VERSION, views};
+use raftgrid_state_machine::{CLUSTER_VERSION, force_new_cluster, views};
 
 use crate::common::*;
 
@@ -135,6 +135,54 @@ fn the_leader_deletes_the_pages_of_a_large_tree() {
     let left = Vec::from_iter(live(world).into_iter().filter(|id| pages.contains(id)));
     assert_eq!(left.len(), 6);
     left.iter().for_each(|id| drop(world.ok(delete_artifact(*id, false))));
+    assert_eq!(live(world), [0_u64; 0]);
+}
+
+#[test]
+fn a_deep_chain_of_pages_is_deleted_in_short_steps() {
+    let world = &mut world();
+    let anna = user(ANNA);
+    let mut top = anna.chunk(world, "chunk");
+    for level in 0..10 {
+        top = anna.store(world, &format!("page {level}"), page(&[top]));
+    }
+    anna.commit(world, "data", &[top]);
+    world.ok(remove("data"));
+    for left in [7, 2] {
+        let ids = live(world);
+        assert_eq!(ids.len(), left);
+        world.ok(delete_artifact(ids[left - 1], false));
+    }
+    assert_eq!(live(world), [0_u64; 0]);
+}
+
+#[test]
+fn a_tree_cannot_claim_a_size_that_overflows_sums() {
+    let world = &mut world();
+    let root = user(ANNA).store(world, "root", ChunkUse { is_root: true, ..page(&[]) });
+    let commit = CommitTree {
+        root,
+        kind: "folder".into(),
+        tree_bytes: u64::MAX,
+        tree_digest: sha("root"),
+        ..CommitTree::default()
+    };
+    world.must_as(ANNA, Kind::commit_tree(commit), Outcome::INVALID);
+}
+
+#[test]
+fn a_restored_cluster_frees_the_chunks_of_an_unfinished_page() {
+    let world = &mut world();
+    let anna = user(ANNA);
+    let chunk = anna.chunk(world, "chunk");
+    let begun = anna.begin(world, "page", page(&[chunk])).number;
+    let members = [MemberRow { node_id: 7, ..MemberRow::default() }];
+    let changes = force_new_cluster::replace_members(&world.rows, &members, &|_| vec![7]).unwrap();
+    world.rows.write(&changes);
+    world.now_ms += USER_HOLD_MS + 1_000;
+    for id in [begun, chunk] {
+        world.ok(delete_artifact(id, false));
+    }
     assert_eq!(live(world), [0_u64; 0]);
 }
 

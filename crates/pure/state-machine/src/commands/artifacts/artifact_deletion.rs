@@ -8,6 +8,8 @@
 //! call them. The names in an artifact's row are its reference count: an artifact that was begun
 //! with a name is deleted with its last name.
 
+use std::collections::VecDeque;
+
 use raftgrid_proto::v1::{
     ArtifactName, ArtifactRow, ArtifactState, CommandReply, DeleteArtifact, Lineage, RemoveArtifact,
 };
@@ -92,19 +94,23 @@ pub(crate) fn end_hold(machine: &mut Machine<'_>, mut row: ArtifactRow) -> Resul
 /// that no command takes long.
 fn free_chunks(machine: &mut Machine<'_>, owner: u64, chunks: &[u64]) -> Result<(), Fault> {
     let mut deleted_pages = 0;
-    for id in chunks {
-        let page = read::artifact(&machine.rows, *id)?;
+    // A writer chooses how deep its pages are, so a recursion could overflow the stack.
+    let mut references = VecDeque::from_iter(chunks.iter().map(|id| (owner, *id)));
+    while let Some((owner, id)) = references.pop_front() {
+        let page = read::artifact(&machine.rows, id)?;
         let Some(mut page) = page.filter(|row| row.has_chunk() && !row.chunks.is_empty()) else {
             end_reference(machine, &id.to_string(), Reference::Snapshot(owner))?;
             continue;
         };
-        ArtifactReferences::remove(machine, *id, Reference::Snapshot(owner))?;
-        if page.expires_ms != 0 || ArtifactReferences::exist(&machine.rows, *id)? {
+        ArtifactReferences::remove(machine, id, Reference::Snapshot(owner))?;
+        let is_kept = !page.names.is_empty() || ArtifactReferences::exist(&machine.rows, id)?;
+        if page.expires_ms != 0 || is_kept {
             continue;
         }
         if deleted_pages < PAGES_DELETED_MAX {
             deleted_pages += 1;
-            release(machine, page)?;
+            references.extend(page.take_chunks().into_iter().map(|chunk| (id, chunk)));
+            start_deleting(machine, page)?;
         } else {
             page.expires_ms = machine.now_ms();
             ArtifactTable::put(machine, &page)?;

@@ -47,7 +47,10 @@ pub(crate) fn add(
     let name = snapshots_name(owner);
     groups::check_name(machine, group_of(principal), &name)?;
     let mut row = match commit.is_tree && machine.has_version(TREES) {
-        true => trees::of_root(machine, commit.manifest_artifact, principal)?,
+        true => {
+            trees::check_size(commit.tree_bytes)?;
+            trees::of_root(machine, commit.manifest_artifact, principal)?
+        }
         false => of_manifest(machine, principal, commit)?,
     };
     row.name.clone_from(&name);

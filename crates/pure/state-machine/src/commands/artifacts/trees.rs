@@ -2,6 +2,7 @@
 //! can't replace the outputs of a newer one.
 
 use raftgrid_proto::groups::group_of;
+use raftgrid_proto::limits::TREE_BYTES_MAX;
 use raftgrid_proto::outputs::{FOLDER_KIND, OUTPUT_KIND};
 use raftgrid_proto::shard_states::SHARD_STATE_KIND;
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState, CommandReply, CommitTree};
@@ -50,6 +51,7 @@ fn check(machine: &Machine<'_>, command: &CommitTree, writer: &Writer) -> Result
     if !is_allowed {
         return Err(invalid("kind", "must be folder or file, or an attempt's output or state"));
     }
+    check_size(command.tree_bytes)?;
     check_digest("tree_digest", &command.tree_digest)?;
     if !command.content_blake3.is_empty() {
         check_digest("content_blake3", &command.content_blake3)?;
@@ -58,6 +60,14 @@ fn check(machine: &Machine<'_>, command: &CommitTree, writer: &Writer) -> Result
         names::check(&command.name)?;
     }
     groups::check_name(machine, group_of(&writer.principal), &command.name)
+}
+
+/// The size is the writer's word, and sums of sizes must not overflow.
+pub(super) fn check_size(tree_bytes: u64) -> Result<(), Fault> {
+    if tree_bytes > TREE_BYTES_MAX {
+        return Err(invalid("tree_bytes", format!("must be at most {TREE_BYTES_MAX}")));
+    }
+    Ok(())
 }
 
 /// Returns the version and the id of a tree that makes the commit unnecessary: that of an earlier
