@@ -61,13 +61,7 @@ impl Source for ReplicaArtifacts {
         let Some(row) = views::artifact_row(rows, artifact_id)? else {
             return Ok(ArtifactStatus::Gone);
         };
-        let mut status = artifact_state(&row, views::model_version_of(rows, &row)?);
-        if let ArtifactStatus::Committed(artifact) = &mut status
-            && row.is_tree
-        {
-            artifact.total_bytes = self.replica.open_for_export(artifact_id)?.total_bytes();
-        }
-        Ok(status)
+        Ok(artifact_state(&row, views::model_version_of(rows, &row)?))
     }
 
     fn open(&self, artifact_id: u64) -> Result<Box<dyn Body>, BoxError> {
@@ -100,6 +94,10 @@ fn artifact_state(row: &ArtifactRow, model_version: Option<u64>) -> ArtifactStat
 struct Verified(Box<dyn Download>);
 
 impl Body for Verified {
+    fn total_bytes(&self) -> u64 {
+        self.0.total_bytes()
+    }
+
     fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize, BoxError> {
         Ok(self.0.read_at(offset, buffer)?)
     }

@@ -73,7 +73,25 @@ fn part_bytes(total_bytes: u64) -> u64 {
 impl Copier<'_> {
     /// Sends the objects that are missing.
     pub(crate) fn copy(&mut self, artifact: &Artifact) -> Result<CopyOutcome, Failure> {
-        let digest = &artifact.digest.map_or_else(|| self.sha256_of(artifact), Ok)?;
+        if let Some(digest) = &artifact.digest {
+            return self.copy_missing(artifact, digest);
+        }
+        // Only a read of all bytes gives the digest, and each new leader asks again.
+        if self.store.size(&self.keys.pointer(artifact))?.is_some() {
+            return Ok(CopyOutcome::Found);
+        }
+        let mut body = self.source.open(artifact.artifact_id).map_err(Failure::of_artifact)?;
+        let digest = self.sha256_of(&mut *body)?;
+        let total_bytes = body.total_bytes();
+        drop(body);
+        self.copy_missing(&Artifact { total_bytes, ..artifact.clone() }, &digest)
+    }
+
+    fn copy_missing(
+        &mut self,
+        artifact: &Artifact,
+        digest: &[u8; 32],
+    ) -> Result<CopyOutcome, Failure> {
         let blob = self.keys.blob(digest);
         let pointer = self.keys.pointer(artifact);
         let mut copied = CopyOutcome::Found;
@@ -89,11 +107,11 @@ impl Copier<'_> {
         Ok(copied)
     }
 
-    fn sha256_of(&self, artifact: &Artifact) -> Result<[u8; 32], Failure> {
-        let mut body = self.source.open(artifact.artifact_id).map_err(Failure::of_artifact)?;
+    fn sha256_of(&self, body: &mut dyn Body) -> Result<[u8; 32], Failure> {
+        let total_bytes = body.total_bytes();
         let mut hash = Sha256::new();
-        for at in (0..artifact.total_bytes).step_by(PART_BYTES as usize) {
-            hash.update(read(&mut *body, at, PART_BYTES.min(artifact.total_bytes - at))?);
+        for at in (0..total_bytes).step_by(PART_BYTES as usize) {
+            hash.update(read(body, at, PART_BYTES.min(total_bytes - at))?);
             self.check_leader()?;
         }
         Ok(hash.finalize().into())

@@ -15,6 +15,7 @@ pub struct Artifact {
     pub job_id: String,
     /// Version of the job's model, if it is one.
     pub model_version: Option<u64>,
+    /// Without a digest, it may differ from the size of the body.
     pub total_bytes: u64,
     /// SHA-256 of the content. `None`: its row has none, so the mirror computes it.
     pub digest: Option<[u8; 32]>,
@@ -46,6 +47,8 @@ pub trait Source: Send + 'static {
 
 /// The content of an artifact.
 pub trait Body {
+    fn total_bytes(&self) -> u64;
+
     /// Fills `buffer` with verified bytes from `offset` on. Returns fewer bytes only at the end or
     /// after a part of the buffer.
     fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize, BoxError>;

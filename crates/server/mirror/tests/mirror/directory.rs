@@ -256,3 +256,22 @@ fn many_rows_and_hostile_names_stay_below_the_cluster_s_folder() {
         .collect();
     assert_eq!(outside, Vec::<String>::new());
 }
+
+#[test]
+fn a_tree_is_read_only_until_it_is_mirrored() {
+    let world = World::leading();
+    let folder = tempfile::tempdir().unwrap();
+    let digest = world.add(1, "data", "folder", 3_000, Mood::Good);
+    let ArtifactStatus::Committed(tar) = world.row_of(1) else { unreachable!() };
+    let tree = Artifact { total_bytes: 10, digest: None, ..tar };
+    world.rows.lock().insert(1, ArtifactStatus::Committed(tree));
+    let mut reads = Vec::new();
+    for _leader in 0..2 {
+        let (_mirror, registry) = start_mirror(&world, folder.path());
+        let is_done = || value(&registry, "raftgrid_mirror_mirrored_bytes_total") > 0.0;
+        wait_for("the artifact", || is_done().then_some(()));
+        reads.push(world.reads.load(Ordering::SeqCst));
+    }
+    assert_eq!(files(folder.path()), [blob(&digest), "test-00ff/names/data/@1.json".to_owned()]);
+    assert_eq!((check_objects(folder.path()), reads), (1, vec![2, 2]));
+}

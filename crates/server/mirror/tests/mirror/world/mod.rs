@@ -122,6 +122,10 @@ impl Source for Fake {
 }
 
 impl Body for FakeBody {
+    fn total_bytes(&self) -> u64 {
+        self.world.bodies.lock()[&self.artifact_id].0.len() as u64
+    }
+
     fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize, BoxError> {
         assert!(buffer.len() as u64 <= PART_BYTES, "more than a part is in memory");
         let begun = Instant::now();
