@@ -7,9 +7,11 @@ use raftgrid_proto::checkpoints::CHUNK_KIND;
 use raftgrid_proto::v1::{
     ArtifactChunk, BeginChunkRequest, BeginChunkResponse, ChunkLocation, CommitTree, FragmentPart,
     FragmentRange, GetArtifactRequest, LocateChunkRequest, PutArtifactChunk, PutArtifactResponse,
+    StatArtifactRequest,
 };
 use raftgrid_rpc::methods::{
     BEGIN_CHUNK, COMMIT_TREE, GET_ARTIFACT, GET_FRAGMENT, LOCATE_CHUNK, PUT_ARTIFACT, PUT_FRAGMENT,
+    STAT_ARTIFACT,
 };
 use raftgrid_trees::{Body, Sink, Store, TransferError};
 
@@ -115,6 +117,12 @@ impl Store for Client {
             Err(ClientError::Unimplemented(_)) => Ok(ChunkLocation::default()),
             answer => Ok(answer?),
         }
+    }
+
+    fn reach_quorum(&self, artifact: u64) -> Result<(), TransferError> {
+        // Its read is linearizable.
+        let request = StatArtifactRequest { artifact: artifact.to_string(), ..Default::default() };
+        Ok(self.call(&STAT_ARTIFACT, &request, self.config().timeout).map(drop)?)
     }
 
     fn get_fragment(

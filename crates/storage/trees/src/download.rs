@@ -31,12 +31,12 @@ pub(crate) fn download(
         match link.store.locate_chunk(chunk) {
             Ok(location) => match read(link, &location, pieces, buffer) {
                 Err(TransferError::Unavailable(why) | TransferError::Damaged(why)) => {
+                    link.store.reach_quorum(chunk)?;
                     failed_reads += 1;
-                    if failed_reads == READS_MAX && link.store.locate_chunk(chunk).is_ok() {
+                    if failed_reads == READS_MAX {
                         let why = format!("failed to read chunk {chunk}: {why}");
                         return Err(TransferError::Damaged(why));
                     }
-                    failed_reads %= READS_MAX;
                 }
                 result => return result,
             },

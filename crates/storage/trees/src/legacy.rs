@@ -13,7 +13,7 @@ use tar::EntryType;
 
 use crate::entry::{Entry, Kind};
 use crate::error::TreeError;
-use crate::limits::{CHUNK_BYTES, ENTRIES_MAX, PIECE_BYTES_MAX};
+use crate::limits::{CHUNK_BYTES, ENTRIES_MAX, IMPLIED_PATH_BYTES_MAX, PIECE_BYTES_MAX};
 use crate::paths;
 use crate::piece::{Digest, Piece};
 use crate::tree::{Stored, Tree};
@@ -75,17 +75,18 @@ pub(crate) fn from_tar(artifact: u64, mut file: &File) -> Result<Tree, TreeError
     file.rewind().map_err(unreadable)?;
     let mut tree = Tree::default();
     tree.entries.insert(String::new(), Stored::new(Entry::plain_folder(), 0, 0));
+    let mut implied_bytes = 0;
     for item in tar::Archive::new(BufReader::new(file)).entries().map_err(unreadable)? {
         let mut item = item.map_err(unreadable)?;
         let path = plain_path(&item.path().map_err(unreadable)?)?;
         if let Some(stored) = read_item(artifact, &mut item, &tree).map_err(unreadable)? {
+            add_folders_above(&mut tree, &path, &mut implied_bytes)?;
             tree.entries.insert(path, stored);
         }
         if tree.entries.len() > ENTRIES_MAX {
             return Err(TreeError::TooManyEntries(ENTRIES_MAX));
         }
     }
-    tree.add_missing_folders();
     let mut top = tree.entries.iter().filter(|(path, _)| paths::parent(path) == Some(""));
     if let (Some((name, only)), None) = (top.next(), top.next())
         && only.entry.kind == Kind::Folder
@@ -98,6 +99,21 @@ pub(crate) fn from_tar(artifact: u64, mut file: &File) -> Result<Tree, TreeError
         tree.entries = all.into_iter().map(inside).collect();
     }
     tree.check().map(|()| tree)
+}
+
+/// The folders above a deep path need far more memory than the path itself, so they are counted.
+fn add_folders_above(tree: &mut Tree, path: &str, bytes: &mut usize) -> Result<(), TreeError> {
+    for folder in paths::ancestors(path) {
+        if tree.entries.contains_key(folder) {
+            break;
+        }
+        *bytes += folder.len();
+        if *bytes > IMPLIED_PATH_BYTES_MAX {
+            return Err(TreeError::Malformed("its paths are too deep"));
+        }
+        tree.entries.insert(folder.to_owned(), Stored::new(Entry::plain_folder(), 0, 0));
+    }
+    Ok(())
 }
 
 fn plain_path(path: &Path) -> Result<String, TreeError> {

@@ -20,9 +20,12 @@ pub const ENTRIES_MAX: usize = 2_000_000;
 /// Entries of a tree that a replica streams as a tar file. It has them all in memory.
 pub const TAR_ENTRIES_MAX: usize = 250_000;
 /// Bytes of all files in a tree.
-pub const TREE_BYTES_MAX: u64 = 8 << 40;
+pub const TREE_BYTES_MAX: u64 = raftgrid_proto::limits::TREE_BYTES_MAX;
 /// Bytes of a path or of a link's target, as in Linux.
 pub const PATH_BYTES_MAX: usize = 4_096;
+
+/// Bytes of the paths of all folders that a tar file implies, but doesn't list.
+pub const IMPLIED_PATH_BYTES_MAX: usize = 64 << 20;
 
 /// Mean number of items in a page, and the largest number.
 pub const PAGE_ITEMS: u64 = 128;
@@ -56,3 +59,5 @@ pub const PEER_POLL_MS: u64 = 25;
 pub const PEER_START_MS: u64 = 10_000;
 /// How long it waits for a chunk that a peer is fetching.
 pub const PEER_CHUNK_MS: u64 = 60_000;
+/// A peer that takes longer for all of a chunk counts as failed.
+pub const PEER_TRANSFER_MS: u64 = 3 * PEER_CHUNK_MS;

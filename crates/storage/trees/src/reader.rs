@@ -113,7 +113,7 @@ impl Reader<'_> {
             let Err(TransferError::Unavailable(why) | TransferError::Damaged(why)) = answer else {
                 return answer;
             };
-            store.locate_chunk(id)?;
+            store.reach_quorum(id)?;
             failures = if offset > before { 1 } else { failures + 1 };
             if failures == READS_MAX {
                 return Err(TransferError::Damaged(format!("failed to read artifact {id}: {why}")));

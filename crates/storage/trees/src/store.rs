@@ -44,6 +44,9 @@ pub trait Store: Sync {
     /// The answer has no places if the replica serves no fragments to clients.
     fn locate_chunk(&self, chunk: u64) -> Result<ChunkLocation, TransferError>;
 
+    /// Fails unless a quorum answers. One replica alone can locate a chunk, but not decode it.
+    fn reach_quorum(&self, artifact: u64) -> Result<(), TransferError>;
+
     fn get_fragment(
         &self,
         address: &str,
@@ -86,6 +89,10 @@ impl Store for NoStore {
     }
 
     fn locate_chunk(&self, _: u64) -> Result<ChunkLocation, TransferError> {
+        no_trees()
+    }
+
+    fn reach_quorum(&self, _: u64) -> Result<(), TransferError> {
         no_trees()
     }
 

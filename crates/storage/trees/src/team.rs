@@ -8,7 +8,9 @@ use raftgrid_proto::v1::{GetPiecesRequest, GetPiecesResponse, Stock};
 
 use crate::download::{has_pieces, span};
 use crate::error::TransferError;
-use crate::limits::{PEER_ANSWER_BYTES, PEER_CHUNK_MS, PEER_POLL_MS, PEER_START_MS};
+use crate::limits::{
+    PEER_ANSWER_BYTES, PEER_CHUNK_MS, PEER_POLL_MS, PEER_START_MS, PEER_TRANSFER_MS,
+};
 use crate::link::{Link, first_bytes};
 use crate::piece::Piece;
 use crate::shelf::Shelf;
@@ -62,7 +64,9 @@ impl<'a> Sources<'a> {
         let buffer = first_bytes(buffer, (range.end - range.start) as usize);
         let mut rest = pieces;
         let mut offset = 0;
+        let deadline_ms = boottime_ms() + PEER_TRANSFER_MS;
         while !rest.is_empty() {
+            self.failed.lock().extend((boottime_ms() > deadline_ms).then_some(rank));
             let Some(answer) = self.ask(rank, &self.request(rest, offset))? else {
                 return Ok(None);
             };

@@ -114,6 +114,10 @@ impl Store for MemoryStore {
         Ok(PutArtifactResponse { artifact_id, ..PutArtifactResponse::default() })
     }
 
+    fn reach_quorum(&self, artifact: u64) -> Result<(), TransferError> {
+        self.locate_chunk(artifact).map(drop)
+    }
+
     fn locate_chunk(&self, chunk: u64) -> Result<ChunkLocation, TransferError> {
         let content = self.0.lock();
         if content.withheld.as_ref() == content.chunks.get(chunk as usize - 1) {

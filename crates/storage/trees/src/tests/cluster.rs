@@ -25,6 +25,8 @@ pub(super) struct State {
     pub(super) chunks: Vec<Chunk>,
     /// Clients can't reach these replicas.
     pub(super) unreachable: BTreeSet<String>,
+    /// Then no replica can decode a chunk.
+    pub(super) lacks_quorum: bool,
     /// The next stream to one of these replicas breaks after so many bytes.
     pub(super) breaks: BTreeMap<String, u64>,
     pub(super) received: BTreeMap<String, u64>,
@@ -153,6 +155,10 @@ impl Store for Cluster {
         })
     }
 
+    fn reach_quorum(&self, _: u64) -> Result<(), TransferError> {
+        if self.0.lock().lacks_quorum { Err(unreachable()) } else { Ok(()) }
+    }
+
     fn get_fragment(
         &self,
         address: &str,
@@ -171,6 +177,7 @@ impl Store for Cluster {
     }
 
     fn get_raw(&self, artifact: u64, offset: u64, sink: Sink<'_>) -> Result<(), TransferError> {
+        self.reach_quorum(artifact)?;
         sink(&self.0.lock().chunks[artifact as usize - 1].whole[offset as usize..]).map(drop)
     }
 }

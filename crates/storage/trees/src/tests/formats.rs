@@ -105,6 +105,18 @@ fn the_tar_form_of_a_tree_converts_to_the_same_files() {
 }
 
 #[test]
+fn a_tar_file_with_a_very_deep_path_is_refused_quickly() {
+    let mut tar = tar::Builder::new(tempfile::tempfile().unwrap());
+    let mut header = tar::Header::new_gnu();
+    header.set_size(0);
+    header.set_mode(0o644);
+    header.set_mtime(0);
+    tar.append_data(&mut header, "a/".repeat(500_000) + "file", std::io::empty()).unwrap();
+    let error = legacy::from_tar(1, &tar.into_inner().unwrap()).unwrap_err();
+    assert_eq!(error, TreeError::Malformed("its paths are too deep"));
+}
+
+#[test]
 fn a_manifest_of_the_first_release_is_a_tree() {
     let cluster = Cluster::default();
     let bytes = noise(1, 1_000);

@@ -157,6 +157,25 @@ fn a_damaged_fragment_is_replaced_and_a_damaged_chunk_is_named() {
 }
 
 #[test]
+fn nothing_counts_as_damaged_while_there_is_no_quorum() {
+    let cluster = Cluster::default();
+    let (tree, info) = store(&cluster, &mixed(), &Tree::default());
+    cluster.0.lock().lacks_quorum = true;
+    cluster.0.lock().unreachable.extend(["0".to_owned(), "1".to_owned()]);
+    let transfers = Transfers::default();
+    let pace = |_: u64| Ok(());
+    let link =
+        Link { transfers: &transfers, store: &cluster, priority: Priority::Restore, pace: &pace };
+    let piece = *tree.pieces().next().unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let of_root = fetch(&cluster, &info, folder.path(), None).unwrap_err();
+    let of_chunk = crate::download::download(link, &[piece], &mut Vec::new()).unwrap_err();
+    for error in [of_root, of_chunk] {
+        assert!(matches!(error, TransferError::Unavailable(_)), "{error}");
+    }
+}
+
+#[test]
 fn a_second_fetch_writes_only_the_wrong_pieces() {
     let cluster = Cluster::default();
     let mut content = mixed();

@@ -79,6 +79,9 @@ mod tests {
         fn locate_chunk(&self, _: u64) -> Answer<ChunkLocation> {
             unreachable!()
         }
+        fn reach_quorum(&self, _: u64) -> Answer<()> {
+            unreachable!()
+        }
         fn get_fragment(&self, _: &str, _: &FragmentRange, _: Sink<'_>) -> Answer<()> {
             unreachable!()
         }
