@@ -69,6 +69,12 @@ pub(super) fn is_original(found: &fs::Metadata) -> bool {
     found.is_file() && found.modified().is_ok_and(|time| time == modified())
 }
 
+/// Marks a new file as original. Files that other entries share keep their time, because a task may
+/// have written them meanwhile.
+pub(super) fn stamp(file: &Path) -> io::Result<()> {
+    File::open(file)?.set_modified(modified())
+}
+
 /// Makes all at and below `content` read-only.
 pub(super) fn seal(content: &Path) -> io::Result<()> {
     walk(content, &mut |path, found| {
@@ -78,7 +84,7 @@ pub(super) fn seal(content: &Path) -> io::Result<()> {
         let is_executable = found.is_dir() || found.mode() & 0o100 != 0;
         let mode = if is_executable { 0o555 } else { 0o444 };
         fs::set_permissions(path, Permissions::from_mode(mode))?;
-        File::open(path)?.set_modified(modified())
+        if found.is_dir() { stamp(path) } else { Ok(()) }
     })
 }
 
@@ -91,4 +97,22 @@ pub(super) fn allocated_bytes(content: &Path) -> u64 {
         Ok(())
     });
     bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_seal_does_not_hide_a_write() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let files = ["kept", "written"].map(|name| folder.path().join(name));
+        for file in &files {
+            fs::write(file, "rows").and_then(|()| stamp(file)).expect("written");
+        }
+        fs::write(&files[1], "junk").expect("written");
+        seal(folder.path()).expect("sealed");
+        assert_eq!(Census::of(folder.path()).expect("counted").original, (1, 4));
+        fs::set_permissions(folder.path(), Permissions::from_mode(0o700)).expect("set");
+    }
 }

@@ -18,7 +18,7 @@ use raftgrid_trees::{
 };
 
 use super::disk;
-use super::input_files::allocated_bytes;
+use super::input_files::{allocated_bytes, is_original, stamp};
 use super::input_index::{Donors, is_executable};
 use super::input_request::{InputRequest, PAUSE};
 use crate::peers::Gang;
@@ -84,9 +84,12 @@ impl InputFetch<'_> {
         drop(donors);
         self.make_room(root.parent().unwrap_or(root), missing_bytes)?;
         self.fetch(open, tree, &missing, root)?;
-        for path in missing.into_iter().filter(|path| is_executable(&tree.entries[*path])) {
-            let mode = Permissions::from_mode(0o700);
-            fs::set_permissions(paths::locate(root, path), mode).map_err(&failed)?;
+        for path in missing {
+            let location = paths::locate(root, path);
+            if is_executable(&tree.entries[path]) {
+                fs::set_permissions(&location, Permissions::from_mode(0o700)).map_err(&failed)?;
+            }
+            stamp(&location).map_err(&failed)?;
         }
         Ok(())
     }
@@ -177,7 +180,7 @@ fn is_present(stored: &Stored, location: &Path, donors: &Donors) -> io::Result<b
     if found.nlink() == 1 && !found.permissions().readonly() {
         return Ok(false);
     }
-    if stored.is_in(&open_regular(location)?)? {
+    if is_original(&found) && stored.is_in(&open_regular(location)?)? {
         return Ok(true);
     }
     fs::remove_file(location).map(|()| false)

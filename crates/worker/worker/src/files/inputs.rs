@@ -199,7 +199,7 @@ impl Inputs {
         let path = marker.path(entry);
         let is_begun = entry.join(MARKER).exists();
         folders::make_private(&entry.join(CONTENT)).map_err(&failed)?;
-        if fetch.request.is_tree(fetch.info) {
+        let files = if fetch.request.is_tree(fetch.info) {
             let (open, tree) = fetch.open(entry)?;
             if !is_begun {
                 InputFetch::create_folders(&tree, &path).map_err(&failed)?;
@@ -207,11 +207,19 @@ impl Inputs {
             marker.write(entry).map_err(&failed)?;
             fetch.fill(&open, &tree, &path, self.donors(&marker))?;
             input_index::write(&entry.join(INDEX), &tree).map_err(&failed)?;
+            tree.entries.values().filter_map(|stored| stored.entry.file_bytes()).count() as u64
         } else {
             fetch.make_room(entry, fetch.info.total_bytes)?;
             download_file(fetch.request, fetch.info, &path)?;
+            input_files::stamp(&path).map_err(&failed)?;
+            1
+        };
+        let census = seal(fetch.request, entry, &path).map_err(&failed)?;
+        if census.original.0 != files {
+            let why = "another task has changed a file that it shares with an earlier version";
+            return Err(fetch.request.error(exit_code::TRY_AGAIN, why));
         }
-        marker.census = Some(seal(fetch.request, entry, &path).map_err(&failed)?);
+        marker.census = Some(census);
         marker.write(entry).map_err(failed)?;
         Ok(Input::new(entry.to_owned(), marker))
     }
