@@ -5,6 +5,7 @@ import socket
 import subprocess
 import tarfile
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -65,6 +66,17 @@ def test_a_change_sends_only_that_file_and_a_worker_keeps_the_others(grid, tmp_p
     grid.run("artifact", "get", "set@1", f"{tmp_path}/copy/")
     assert read(tmp_path / "copy") == files
     grid.run("artifact", "verify", "set")
+
+
+def test_downloads_into_one_folder_at_once_are_all_whole(grid, tmp_path):
+    files = {f"part-{number}": os.urandom(MIB) for number in range(6)}
+    grid.run("artifact", "push", write(tmp_path / "data", files), "parts")
+    target = tmp_path / "copy"
+    target.mkdir()
+    with ThreadPoolExecutor(len(files)) as pool:
+        get = ["artifact", "get", "parts", f"{target}/", "--include"]
+        list(pool.map(lambda name: grid.run(*get, name), files))
+    assert read(target) == files
 
 
 def test_equal_local_inputs_are_one_artifact_and_a_large_file_is_a_file(grid, tmp_path):

@@ -5,6 +5,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -63,6 +64,7 @@ impl Download {
             return Ok(0);
         }
         let failed = |cause| TransferError::File { path: String::new(), cause };
+        let _turn = Turn::wait(self.staging.with_added_extension("lock")).map_err(failed)?;
         let restore =
             Restore { root: &self.staging, tree: &self.missing, storage: Storage::Private };
         let steps = restore.prepare().map_err(failed)?;
@@ -87,6 +89,34 @@ impl Download {
             }
         }
         if self.staging.is_dir() { fs::remove_dir_all(&self.staging) } else { Ok(()) }
+    }
+}
+
+/// The lock of a staging folder. Two downloads at once would delete each other's files there.
+struct Turn {
+    path: PathBuf,
+    _locked: File,
+}
+
+impl Turn {
+    fn wait(path: PathBuf) -> io::Result<Self> {
+        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        loop {
+            let file = File::options().append(true).create(true).open(&path)?;
+            file.lock()?;
+            // The last holder has deleted the file that this one waited for.
+            let inode = file.metadata()?.ino();
+            if fs::metadata(&path).is_ok_and(|found| found.ino() == inode) {
+                return Ok(Self { path, _locked: file });
+            }
+        }
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        // The next download uses a file that stays.
+        let _ = fs::remove_file(&self.path);
     }
 }
 

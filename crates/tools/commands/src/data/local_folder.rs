@@ -19,14 +19,13 @@ use crate::packing::credentials;
 
 /// `root` is a real path. `warn` gets a line for each file that is left out.
 pub(super) fn list(root: &Path, base: &Tree, warn: &dyn Fn(String)) -> io::Result<DataSet> {
-    let mut walk = Walk { base, warn, above: Vec::new(), tree: Tree::default() };
+    let mut walk = Walk { base, warn, above: Vec::new(), newest_ns: 0, tree: Tree::default() };
     walk.add(root, String::new())?;
     let mut tree = walk.tree;
     if root.is_dir() {
         tree.name = paths::of_os(Path::new(root.file_name().unwrap_or("root".as_ref())));
     }
-    let newest_ns = tree.entries.values().map(|stored| stored.entry.changed_ns).max();
-    wait_for_next_time(newest_ns.unwrap_or_default());
+    wait_for_next_time(walk.newest_ns);
     Ok(DataSet { tree, content: Box::new(LocalContent(root.to_owned())) })
 }
 
@@ -45,7 +44,10 @@ fn describe(found: &Metadata) -> Option<Entry> {
         return Some(Entry { mode: 0o755, changed_ns: 0, ..Entry::new(Kind::Folder, found) });
     }
     let mode = if found.mode() & 0o100 == 0 { 0o644 } else { 0o755 };
-    found.is_file().then(|| Entry { mode, ..Entry::new(Kind::File { bytes: found.len() }, found) })
+    let entry = Entry::new(Kind::File { bytes: found.len() }, found);
+    // The base may come from another folder, whose files were written in the same step of time.
+    let changed_ns = entry.changed_ns ^ found.ino().rotate_left(32).cast_signed();
+    found.is_file().then_some(Entry { mode, changed_ns, ..entry })
 }
 
 struct Walk<'a> {
@@ -53,6 +55,8 @@ struct Walk<'a> {
     warn: &'a dyn Fn(String),
     /// The devices and inodes of the folders on the way, to which no link may return.
     above: Vec<(u64, u64)>,
+    /// The latest ctime of a file.
+    newest_ns: i64,
     tree: Tree,
 }
 
@@ -75,8 +79,9 @@ impl Walk<'_> {
         if self.tree.entries.len() == ENTRIES_MAX {
             return Err(io::Error::other(TreeError::TooManyEntries(ENTRIES_MAX)));
         }
-        self.tree.entries.insert(path.clone(), Stored::new(entry, 0, 0));
+        self.tree.entries.insert(path.clone(), Stored::new(entry.clone(), 0, 0));
         if !found.is_dir() {
+            self.newest_ns = self.newest_ns.max(Entry::new(entry.kind, &found).changed_ns);
             return Ok(());
         }
         if self.above.contains(&(found.dev(), found.ino())) {
@@ -122,6 +127,14 @@ mod tests {
             fs::write(path, "rows").expect("written");
         }
         folder
+    }
+
+    #[test]
+    fn files_that_were_written_together_are_not_the_same() {
+        let names = Vec::from_iter((0..20).map(|fold| format!("{fold}/labels")));
+        let folder = folder(&Vec::from_iter(names.iter().map(String::as_str)));
+        let entry = |name: &String| describe(&fs::metadata(folder.path().join(name)).unwrap());
+        assert!(names.windows(2).all(|pair| entry(&pair[0]) != entry(&pair[1])));
     }
 
     #[test]
