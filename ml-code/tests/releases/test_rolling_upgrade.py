@@ -24,6 +24,15 @@ while not pathlib.Path(sys.argv[1], "end").exists():
 """
 
 
+def start_saver(user, steps):
+    steps.mkdir()
+    (user.home / "job").mkdir()
+    (user.home / "job/save.py").write_text(SCRIPT)
+    flags = ["--detach", "--id", "saver", "--gang", "1", "--checkpoints", "out"]
+    flags += ["--checkpoint-quiet", "1s"]
+    user.run("task", "run", *flags, "python", "job/save.py", steps)
+
+
 def wait_until_saved(user, number):
     def is_saved():
         versions = user.run("artifact", "ls", "saver/checkpoints", check=False).stdout
@@ -43,12 +52,7 @@ def test_replicas_of_both_releases_work_together_and_a_job_goes_on(lab):
     worker.join(first.json("node", "invite")["line"])
     first.run("status")
     steps = lab.folder / "steps"
-    steps.mkdir()
-    (first.home / "job").mkdir()
-    (first.home / "job/save.py").write_text(SCRIPT)
-    flags = ["--detach", "--id", "saver", "--gang", "1", "--checkpoints", "out"]
-    flags += ["--checkpoint-quiet", "1s"]
-    first.run("task", "run", *flags, "python", "job/save.py", steps)
+    start_saver(first, steps)
 
     def versions():
         return {it["cluster_version"] for it in others[1].json("cluster", "status")}

@@ -16,17 +16,19 @@ mod messages;
 mod requests;
 mod tar_files;
 mod tensors;
+mod trees;
 
 pub use choices::Choices;
 
 /// Returns whether the reader has accepted the input.
 pub type Target = fn(&mut Choices<'_>) -> bool;
 
-pub const TARGETS: [(&str, Target); 9] = [
+pub const TARGETS: [(&str, Target); 10] = [
     ("tensors", tensors::read),
     ("encodings", encodings::aggregate),
     ("bundles", bundles::unpack),
     ("fragments", fragments::decode),
+    ("trees", trees::read),
     ("backups", backups::verify),
     ("gossip", gossip::exchange),
     ("requests", requests::serve),

@@ -207,6 +207,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "controllers",
             "aggregation",
             "fragments",
+            "trees",
             "backup-files",
             "gossip",
             "http",
