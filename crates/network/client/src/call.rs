@@ -23,7 +23,7 @@ use crate::config::ClientConfig;
 use crate::endpoints::Endpoints;
 use crate::error::ClientError;
 use crate::handshake::HandshakeProblem;
-use crate::limits::{BACKOFF, HANDSHAKE_TIMEOUT};
+use crate::limits::{BACKOFF, FULL_RETRY_TIME_MIN, HANDSHAKE_TIMEOUT};
 use crate::suspects::Suspects;
 
 /// Reads have batches of their own, because they go to other replicas and wait for no disk.
@@ -288,7 +288,9 @@ impl Client {
             };
             let is_hopeless =
                 failed_handshakes >= endpoints && started.elapsed() >= HANDSHAKE_TIMEOUT;
-            if pause >= left() || is_hopeless {
+            let is_full = matches!(error, ClientError::Full(_));
+            let needed = if is_full { pause + FULL_RETRY_TIME_MIN } else { pause };
+            if needed >= left() || is_hopeless {
                 return Err(self.timed_out(error, started.elapsed()));
             }
             std::thread::sleep(pause);

@@ -84,3 +84,6 @@ const _: () = assert!(
 );
 const _: () = assert!(STALL.as_millis() < FIRST_CHUNK.as_millis());
 const _: () = assert!(FIRST_CHUNK.as_millis() < STREAM_TIMEOUT.as_millis());
+/// A full cluster is asked again only with so much time left. Otherwise the deadline would end the
+/// call, and hide the cause.
+pub(crate) const FULL_RETRY_TIME_MIN: Duration = Duration::from_secs(1);
