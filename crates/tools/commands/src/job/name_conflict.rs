@@ -118,6 +118,10 @@ fn settings(spec: &JobSpec) -> BTreeMap<String, String> {
     if let Some(task) = spec.task.as_mut() {
         task.bundle_artifact.clear();
     }
+    // The cluster takes it from the script.
+    if let Some(train) = spec.train.as_mut() {
+        train.clear_mode();
+    }
     // The text format of protobuf: `NAME: VALUE`, and `NAME {` before the fields of a message.
     let mut path = Vec::new();
     for line in format!("{spec:#?}").lines().map(str::trim) {
@@ -173,6 +177,7 @@ mod tests {
         old.mut_task().set_bundle_artifact("7".to_owned());
         let mut new = old.clone();
         new.mut_task().set_bundle_artifact("8".to_owned());
+        old.mut_train().set_mode(raftgrid_proto::v1::TrainMode::TRAIN_MODE_FREE);
         assert_eq!(changed(&settings(&old), &settings(&new)), [""; 0]);
         new.set_task_data(br#"{"script":"train.py","args":["--lr=1"]}"#.to_vec());
         new.mut_train().set_rounds(60);
