@@ -187,6 +187,9 @@ STORING_MS_MAX = 30 * 60 * 1_000
 TREE_CHUNK_BYTES_MAX = 16 << 20
 """Largest chunk of a tree, in bytes."""
 
+TREE_BYTES_MAX = 8 << 40
+"""Bytes of all files in a tree."""
+
 PAGE_REFERENCES_MAX = 2_048
 """Chunks that one page of a tree keeps."""
 
