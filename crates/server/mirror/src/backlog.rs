@@ -4,14 +4,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::limits::BACKOFF;
-use crate::source::ArtifactStatus;
+use crate::source::{Artifact, ArtifactStatus};
 
 /// An artifact that waits to be mirrored.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug, Default)]
 struct Waiting {
+    name: String,
     bytes: u64,
     failures: u32,
+    /// A later version of its name exists.
+    is_superseded: bool,
     not_before_ms: u64,
+}
+
+impl Waiting {
+    /// Lower ranks go first. An old snapshot is often deleted before its copy ends, so a mirror
+    /// that began with the oldest one might never finish any.
+    fn rank(&self) -> u32 {
+        self.failures.saturating_add(self.is_superseded.into())
+    }
 }
 
 /// Ids of artifacts by their state.
@@ -22,8 +33,10 @@ pub(crate) struct Backlog {
     /// Artifacts whose upload hadn't finished when their row was read.
     begun: BTreeSet<u64>,
     waiting: BTreeMap<u64, Waiting>,
-    /// (failures, id) of all waiting artifacts, in the order in which they are mirrored.
+    /// (rank, id) of all waiting artifacts, in the order in which they are mirrored.
     order: BTreeSet<(u32, u64)>,
+    /// The waiting artifacts that aren't superseded, by their names.
+    newest: BTreeMap<String, u64>,
     bytes: u64,
 }
 
@@ -51,18 +64,36 @@ impl Backlog {
             }
             ArtifactStatus::Committed(artifact) => {
                 self.begun.remove(&artifact_id);
-                let waiting =
-                    Waiting { bytes: artifact.total_bytes, failures: 0, not_before_ms: 0 };
                 if wanted && !self.waiting.contains_key(&artifact_id) {
-                    self.bytes += waiting.bytes;
-                    self.waiting.insert(artifact_id, waiting);
-                    self.order.insert((0, artifact_id));
+                    self.add(artifact_id, artifact);
                 }
             }
         }
     }
 
-    /// Returns the next artifact: the one with the fewest failures, then the oldest. So an artifact
+    fn add(&mut self, artifact_id: u64, artifact: &Artifact) {
+        let name = artifact.name.clone();
+        if !name.is_empty()
+            && let Some(older) = self.newest.insert(name.clone(), artifact_id)
+        {
+            self.change(older, |waiting| waiting.is_superseded = true);
+        }
+        let waiting = Waiting { name, bytes: artifact.total_bytes, ..Waiting::default() };
+        self.bytes += waiting.bytes;
+        self.order.insert((waiting.rank(), artifact_id));
+        self.waiting.insert(artifact_id, waiting);
+    }
+
+    /// Keeps the order right. Returns the artifact's size in bytes.
+    fn change(&mut self, artifact_id: u64, change: impl FnOnce(&mut Waiting)) -> u64 {
+        let Some(waiting) = self.waiting.get_mut(&artifact_id) else { return 0 };
+        self.order.remove(&(waiting.rank(), artifact_id));
+        change(waiting);
+        self.order.insert((waiting.rank(), artifact_id));
+        waiting.bytes
+    }
+
+    /// Returns the next artifact: the one with the lowest rank, then the oldest. So an artifact
     /// that always fails doesn't block the others.
     pub(crate) fn next(&self, now_ms: u64) -> Option<u64> {
         let due = |id: &u64| self.waiting.get(id).is_some_and(|it| it.not_before_ms <= now_ms);
@@ -73,18 +104,19 @@ impl Backlog {
     pub(crate) fn discard(&mut self, artifact_id: u64) {
         if let Some(waiting) = self.waiting.remove(&artifact_id) {
             self.bytes -= waiting.bytes;
-            self.order.remove(&(waiting.failures, artifact_id));
+            self.order.remove(&(waiting.rank(), artifact_id));
+            if !waiting.is_superseded {
+                self.newest.remove(&waiting.name);
+            }
         }
     }
 
     /// Schedules a retry after a failure. Returns the artifact's size in bytes.
     pub(crate) fn failed(&mut self, artifact_id: u64, now_ms: u64) -> u64 {
-        let Some(waiting) = self.waiting.get_mut(&artifact_id) else { return 0 };
-        self.order.remove(&(waiting.failures, artifact_id));
-        waiting.failures = waiting.failures.saturating_add(1);
-        waiting.not_before_ms = now_ms.saturating_add(BACKOFF.delay_ms(waiting.failures - 1));
-        self.order.insert((waiting.failures, artifact_id));
-        waiting.bytes
+        self.change(artifact_id, |waiting| {
+            waiting.not_before_ms = now_ms.saturating_add(BACKOFF.delay_ms(waiting.failures));
+            waiting.failures = waiting.failures.saturating_add(1);
+        })
     }
 
     /// Returns the number and total bytes of the waiting artifacts.
@@ -96,7 +128,6 @@ impl Backlog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::source::Artifact;
 
     fn committed(bytes: u64) -> ArtifactStatus {
         let text = String::new;
@@ -124,6 +155,19 @@ mod tests {
         backlog.discard(5);
         backlog.discard(5);
         assert_eq!((backlog.next(0), backlog.pending()), (Some(9), (1, 10)));
+    }
+
+    #[test]
+    fn the_newest_version_of_a_name_goes_before_the_older_ones() {
+        let mut backlog = Backlog::default();
+        for (id, name) in [(1, "run/checkpoints"), (2, "data"), (3, "run/checkpoints")] {
+            let ArtifactStatus::Committed(unnamed) = committed(1) else { unreachable!() };
+            let named = Artifact { name: name.to_owned(), ..unnamed };
+            backlog.record(id, &ArtifactStatus::Committed(named), true);
+        }
+        let take = || backlog.next(0).inspect(|id| backlog.discard(*id));
+        assert_eq!(Vec::from_iter(std::iter::from_fn(take)), [2, 3, 1]);
+        assert!(backlog.newest.is_empty());
     }
 
     #[test]
