@@ -394,7 +394,7 @@ impl Coordinator {
         let find = |rank: u32, path: &str| uploads.get(&rank)?.get(path);
         let tree = self.basis(*is_final).complete(draft, &find);
         let is_change =
-            |it: &Tree| draft.need != Need::Backlog || it.chunk_ids() != self.stored.chunk_ids();
+            |it: &Tree| draft.need != Need::Backlog || it.entries != self.stored.entries;
         let Some(tree) = tree.filter(is_change) else {
             self.abandon_order();
             if has_new_checkpoint {

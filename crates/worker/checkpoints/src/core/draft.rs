@@ -222,17 +222,19 @@ impl<'a> Builder<'a> {
 
     fn add(&mut self, judged: &Judged<'a>) {
         let save = &judged.save;
-        let is_whole = judged.verdict.is_ok() && judged.is_unstored();
+        // It looks at all files of the save, so the loop below must not ask.
+        let is_unstored = judged.is_unstored();
+        let is_whole = judged.verdict.is_ok() && is_unstored;
         if save.top().is_some() && judged.candidate.is_none() && self.is_young(judged) {
             return;
         }
-        let older = if judged.is_unstored() { self.keep_older(judged) } else { Vec::new() };
+        let older = if is_unstored { self.keep_older(judged) } else { Vec::new() };
         if is_whole {
             self.add_save(judged, older);
         }
         for file @ (_, version) in save.versions.iter().copied() {
             let is_data = is_data(file, self.basis.rules);
-            let is_single = !judged.is_unstored() || (save.place == Place::Rest && !is_data);
+            let is_single = !is_unstored || (save.place == Place::Rest && !is_data);
             let is_log = version.signs.is_growing;
             if is_log && !version.is_unstored {
                 self.add_file(file, false);

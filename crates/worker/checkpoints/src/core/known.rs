@@ -8,20 +8,23 @@ use raftgrid_trees::{Digest, Entry, Stored, Tree};
 use serde::{Deserialize, Serialize};
 
 use super::listing::Entries;
+use super::restore::Steps;
 
 /// The entry that each file has on this disk, and the digests of its pieces.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct KnownFiles(BTreeMap<String, (Entry, Vec<Digest>)>);
 
 impl KnownFiles {
-    /// `present` is a folder that has just become equal to `restored`.
-    pub fn after_restore(restored: &Tree, present: &Entries) -> Self {
-        let on_disk = |(path, stored): (&String, &Stored)| {
+    /// `present` is the folder after these steps. Only the files that they have stamped were
+    /// verified. Another one may be a person's, with other bytes.
+    pub fn after_restore(restored: &Tree, steps: &Steps, present: &Entries) -> Self {
+        let on_disk = |(path, _): &(String, Entry)| {
+            let stored = restored.entries.get(path)?;
             let entry = present.get(path).filter(|it| it.file_bytes().is_some())?.clone();
             let is_restored = entry.kind == stored.entry.kind && entry != stored.entry;
             is_restored.then(|| (path.clone(), (entry, digests(stored).collect())))
         };
-        Self(restored.entries.iter().filter_map(on_disk).collect())
+        Self(steps.stamp.iter().filter_map(on_disk).collect())
     }
 
     /// Whether a file that has this entry is known to have the content of `wanted`.

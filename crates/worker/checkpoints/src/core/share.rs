@@ -29,7 +29,14 @@ impl Share {
     /// Returns a share with all paths.
     pub fn whole(given: &Tree, rank: u32) -> Self {
         let newest_stamp = given.newest_stamp();
-        Self { tree: given.of_member(rank), partial: BTreeSet::new(), newest_stamp }
+        let mut tree = given.of_member(rank);
+        for (stored, own) in given.entries.values().zip(tree.entries.values_mut()) {
+            // Ranks that write at the same moment get equal entries, so only a hash can tell.
+            if stored.all().filter(|it| it.entry == own.entry).count() > 1 {
+                own.entry.changed_ns = 0;
+            }
+        }
+        Self { tree, partial: BTreeSet::new(), newest_stamp }
     }
 }
 

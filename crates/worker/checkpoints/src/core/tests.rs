@@ -370,6 +370,22 @@ fn the_newest_save_comes_first_with_the_best_one_that_it_names() {
 }
 
 #[test]
+fn an_older_save_with_a_new_ctime_is_uploaded_only_once_more() {
+    let mut gang = Gang::new();
+    for step in 1..=2 {
+        gang.save_as_trainer(step);
+        gang.settle();
+    }
+    for (path, written) in &mut gang.report(0).listing.written {
+        written.entry.changed_ns += i64::from(path.starts_with("checkpoint-1/"));
+    }
+    gang.settle();
+    gang.now_s += 60;
+    gang.step();
+    assert_eq!(gang.coordinator.plan().map(|plan| plan.order.is_none()), Some(true));
+}
+
+#[test]
 fn a_checkpoint_is_not_stored_without_the_best_model_beside_it() {
     let mut gang = Gang::new();
     gang.write(0, "", "last.ckpt best/model.bin best/head.bin");

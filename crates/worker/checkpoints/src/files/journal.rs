@@ -3,13 +3,10 @@
 //! inotify watches single folders, so a thread adds a watch as soon as a folder appears. The files
 //! that it finds there by then count as written once.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsStr;
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,6 +15,7 @@ use raftgrid_trees::paths;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 
+use super::raw_events::{Raw, Waiting};
 use crate::core::disk::Event;
 use crate::limits::EVENTS_MAX;
 
@@ -96,13 +94,12 @@ enum Use {
     Found,
 }
 
-/// An event of the kernel.
-struct Raw {
+/// A file in a folder that had no watch yet.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Found {
+    ctime: (i64, i64),
+    file: PathBuf,
     watch: i32,
-    flags: ReadFlags,
-    /// Equal for the two halves of a rename.
-    cookie: u32,
-    name: PathBuf,
 }
 
 struct Watcher {
@@ -121,35 +118,15 @@ struct Watcher {
 }
 
 impl Watcher {
-    fn read(&self) -> Vec<Raw> {
-        let mut buffer = [MaybeUninit::uninit(); 16 << 10];
-        let mut reader = inotify::Reader::new(&*self.queue, &mut buffer);
-        let mut all = Vec::new();
-        while all.len() < EVENTS_MAX
-            && let Ok(event) = reader.next()
-        {
-            let name = event.file_name().map(|it| OsStr::from_bytes(it.to_bytes()));
-            let name = name.unwrap_or_default().into();
-            all.push(Raw {
-                watch: event.wd(),
-                flags: event.events(),
-                cookie: event.cookie(),
-                name,
-            });
-        }
-        all
-    }
-
     fn catch_up(&mut self) {
-        let mut waiting = self.read();
-        waiting.reverse();
+        let mut waiting = Waiting::default();
+        waiting.read(&self.queue);
         while let Some(raw) = waiting.pop() {
             self.handle(&raw, &mut waiting);
         }
     }
 
-    /// `waiting` has the later events, the last one first.
-    fn handle(&mut self, raw: &Raw, waiting: &mut Vec<Raw>) {
+    fn handle(&mut self, raw: &Raw, waiting: &mut Waiting) {
         let flags = raw.flags;
         if flags.contains(ReadFlags::QUEUE_OVERFLOW) {
             // The lost events may have announced new folders.
@@ -229,7 +206,7 @@ impl Watcher {
         from: Option<PathBuf>,
         to: &Path,
         is_folder: bool,
-        waiting: &mut Vec<Raw>,
+        waiting: &mut Waiting,
     ) {
         let inner = |location: &Path| self.path_of(location);
         let Some((from, (old, new))) =
@@ -257,18 +234,16 @@ impl Watcher {
     }
 
     /// Watches a new folder. Its files were written at `written_at`, unless events say more.
-    fn adopt(&mut self, folder: &Path, written_at: &Path, waiting: &mut Vec<Raw>) {
+    fn adopt(&mut self, folder: &Path, written_at: &Path, waiting: &mut Waiting) {
         let mut found = Vec::new();
         self.watch_tree(folder, &mut found);
         if found.is_empty() {
             return;
         }
-        waiting.splice(..0, self.read().into_iter().rev());
-        let is_birth = |raw: &&Raw| raw.flags.intersects(ReadFlags::CREATE | ReadFlags::MOVED_TO);
-        let location = |raw: &Raw| Some(self.folders.get(&raw.watch)?.join(&raw.name));
-        let announced = BTreeSet::from_iter(waiting.iter().filter(is_birth).filter_map(location));
+        waiting.read(&self.queue);
+        found.retain(|it| !waiting.announces(it.watch, &it.file));
         found.sort();
-        for (_, file) in found.into_iter().filter(|(_, file)| !announced.contains(file)) {
+        for Found { file, .. } in found {
             let rest = file.strip_prefix(folder).unwrap_or(&file);
             self.push(&written_at.join(rest), Event::Written);
             self.uses.insert(file, Use::Found);
@@ -282,26 +257,27 @@ impl Watcher {
     }
 
     /// Watches the folders that lead to the root, and those in it. Adds the files of those that had
-    /// no watch to `found`, with their ctimes.
-    fn watch_tree(&mut self, top: &Path, found: &mut Vec<((i64, i64), PathBuf)>) {
+    /// no watch to `found`.
+    fn watch_tree(&mut self, top: &Path, found: &mut Vec<Found>) {
         let mut folders = vec![top.to_owned()];
         while let Some(folder) = folders.pop() {
             // It is opened first, because the program may rename it as soon as it has its watch.
             let entries = fs::read_dir(&folder);
-            let Some(is_new) = self.watch(&folder) else { continue };
+            let Some((watch, is_new)) = self.watch(&folder) else { continue };
             for entry in entries.into_iter().flatten().flatten() {
                 let Ok(metadata) = entry.metadata() else { continue };
                 if metadata.is_dir() {
                     folders.push(entry.path());
                 } else if is_new && metadata.len() > 0 && entry.path().starts_with(&self.root) {
-                    found.push(((metadata.ctime(), metadata.ctime_nsec()), entry.path()));
+                    let ctime = (metadata.ctime(), metadata.ctime_nsec());
+                    found.push(Found { ctime, file: entry.path(), watch });
                 }
             }
         }
     }
 
-    /// Returns whether the watch is new, or `None` if the folder gets none.
-    fn watch(&mut self, folder: &Path) -> Option<bool> {
+    /// Returns the watch and whether it is new, or `None` if the folder gets none.
+    fn watch(&mut self, folder: &Path) -> Option<(i32, bool)> {
         if let Some(above) = folder.parent().filter(|_| folder == self.root) {
             // The uses of the files beside it no longer matter, and a data set causes many.
             self.watch(above);
@@ -314,7 +290,7 @@ impl Watcher {
             _ => return None,
         };
         match inotify::add_watch(&*self.queue, folder, flags) {
-            Ok(watch) => Some(self.folders.insert(watch, folder.to_owned()).is_none()),
+            Ok(watch) => Some((watch, self.folders.insert(watch, folder.to_owned()).is_none())),
             Err(rustix::io::Errno::NOENT | rustix::io::Errno::NOTDIR) => None,
             Err(_) => {
                 self.events.push(Event::Gap);

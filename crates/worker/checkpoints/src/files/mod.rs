@@ -9,6 +9,7 @@ mod journal;
 pub mod local_disk;
 pub mod open_files;
 mod pickles;
+mod raw_events;
 pub mod restore;
 pub mod scan;
 

@@ -18,7 +18,7 @@ use crate::core::listing::{Content, Listing};
 use crate::core::member::{Member, Moment};
 use crate::core::messages::{Program, Start};
 use crate::core::record::Record;
-use crate::core::restore::Storage;
+use crate::core::restore::{Steps, Storage};
 use crate::core::rules::Rules;
 use crate::core::share::Share;
 
@@ -339,14 +339,31 @@ fn a_broken_restore_keeps_a_file_of_the_right_size_unless_it_has_another_link() 
 
 #[test]
 fn a_known_file_is_not_read_until_it_changes() {
-    let (_outer, origin) = folder(&["a", "b"]);
+    let (_outer, origin) = folder(&["a", "b", "c"]);
     let (tree, _) = snapshot(&origin);
     // Only a restore that reads these files would find them wrong.
     let (_other, root) = folder(&[]);
-    ["a", "b"].iter().for_each(|path| write(&root, path, b"?"));
-    let known = KnownFiles::after_restore(&tree, &scan(&root).expect("readable"));
+    ["a", "b", "c"].iter().for_each(|path| write(&root, path, b"?"));
+    // The last restore has kept `c` as a person's file.
+    let stamp = ["a", "b"].map(|path| (path.to_owned(), tree.entries[path].entry.clone()));
+    let last = Steps { stamp: stamp.into(), ..Steps::default() };
+    let known = KnownFiles::after_restore(&tree, &last, &scan(&root).expect("readable"));
     File::open(root.join("b")).and_then(|it| it.set_modified(std::time::UNIX_EPOCH)).expect("ours");
     let steps =
         Restore { root: &root, tree: &tree, storage: Storage::Private }.prepare_with(&known);
-    assert!(missing(&steps.expect("writable")).map(|(path, _)| path).eq(["b"]));
+    assert!(missing(&steps.expect("writable")).map(|(path, _)| path).eq(["b", "c"]));
+}
+
+#[test]
+fn a_file_of_another_rank_with_the_same_times_is_not_taken_for_the_own_one() {
+    let (_outer, root) = folder(&["rng"]);
+    let (mut tree, _) = snapshot(&root);
+    let stored = tree.entries.get_mut("rng").expect("listed");
+    let other = Piece { digest: Digest::of(b"own"), ..stored.pieces[0] };
+    stored.variants.push(Stored { writer: 1, pieces: vec![other], ..stored.clone() });
+    for (rank, fetched) in [(0, 0), (1, 1)] {
+        let tree = &Share::whole(&tree, rank).tree;
+        let steps = Restore { root: &root, tree, storage: Storage::Private }.prepare();
+        assert_eq!(missing(&steps.expect("writable")).count(), fetched);
+    }
 }

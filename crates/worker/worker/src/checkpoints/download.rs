@@ -68,7 +68,7 @@ impl Download<'_> {
             read(attempt, |reader| reader.fetch(snapshot, &fetch))?;
         }
         attempt.as_user(|| restore.finish(&steps)).map_err(failed)?;
-        self.remember(restore);
+        self.remember(restore, &steps);
         if !steps.set_aside.is_empty() {
             let aside = restore.aside();
             attempt.say(&format!("files that were in the way are now in {}", aside.display()));
@@ -92,9 +92,9 @@ impl Download<'_> {
     }
 
     /// If this fails, the next restore hashes the files.
-    fn remember(&self, restore: &Restore<'_>) {
+    fn remember(&self, restore: &Restore<'_>, steps: &Steps) {
         let _ = self.attempt.as_user(|| scan(restore.root)).and_then(|present| {
-            let known = KnownFiles::after_restore(restore.tree, &present);
+            let known = KnownFiles::after_restore(restore.tree, steps, &present);
             fs::write(self.known_files, serde_json::to_vec(&known)?)
         });
     }
