@@ -25,7 +25,7 @@ pub(super) struct OutputFolder<'a> {
 impl<'a> OutputFolder<'a> {
     pub(super) fn list(files: &'a TaskFiles<'a>, folder: &Path) -> io::Result<Self> {
         let mut listed = Self::new(files, folder.file_name().unwrap_or_default().as_ref());
-        listed.add(folder, "")?;
+        listed.add(folder, "", "")?;
         listed.checked()
     }
 
@@ -40,7 +40,7 @@ impl<'a> OutputFolder<'a> {
         let top = Path::new(if named.clone().all(|(_, name)| is_inside(name)) { top } else { "" });
         let mut listed = Self::new(files, top);
         for (location, name) in named {
-            listed.add(location, &paths::of_os(name.strip_prefix(top).unwrap_or(name)))?;
+            listed.add(location, &paths::of_os(name.strip_prefix(top).unwrap_or(name)), "")?;
         }
         listed.tree.add_missing_folders();
         listed.checked()
@@ -56,7 +56,9 @@ impl<'a> OutputFolder<'a> {
     }
 
     /// Adds a file or folder. Leaves out sockets, pipes and devices, which have no content.
-    fn add(&mut self, location: &Path, path: &str) -> io::Result<()> {
+    /// `followed` is the last link that was followed on the way. Above it, the tree differs from
+    /// the disk.
+    fn add(&mut self, location: &Path, path: &str, followed: &str) -> io::Result<()> {
         if paths::upwards(path).count() > OUTPUT_DEPTH_MAX {
             let why = format!("it has more than {OUTPUT_DEPTH_MAX} levels of folders");
             return Err(io::Error::other(why));
@@ -81,12 +83,14 @@ impl<'a> OutputFolder<'a> {
             // A link that leads out of the folder would mean nothing to the reader, so it is
             // followed.
             let target = fs::read_link(entry.path()).ok();
-            match target.filter(|target| stays_inside(&path, target) || !location.exists()) {
-                Some(target) => {
+            let below = paths::inside(&path, followed).unwrap_or(&path);
+            match target {
+                Some(target) if stays_inside(below, &target) || !location.exists() => {
                     let kind = Kind::Link { target: paths::of_os(&target) };
                     self.insert(&path, kind, &entry.metadata()?)?;
                 }
-                None => self.add(&location, &path)?,
+                Some(_) => self.add(&location, &path, &path)?,
+                None => self.add(&location, &path, followed)?,
             }
         }
         Ok(())
@@ -178,6 +182,21 @@ mod tests {
         listed.read(0, 0, &mut [0; 5]).expect("it is unchanged");
         fs::write(at("outside"), "larger").expect("written");
         assert!(listed.read(0, 0, &mut [0; 5]).is_err());
+    }
+
+    #[test]
+    fn a_link_that_leaves_a_followed_folder_is_followed_too() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let at = |path: &str| folder.path().join(path);
+        for path in ["out/models", "hub/snapshots/1"] {
+            fs::create_dir_all(at(path)).expect("made");
+        }
+        fs::write(at("hub/blob"), "weights").expect("written");
+        symlink("../../blob", at("hub/snapshots/1/model")).expect("made");
+        symlink("../../hub/snapshots/1", at("out/models/bert")).expect("made");
+        let files = TaskFiles { folder: folder.path(), uid: None, view: None };
+        let listed = OutputFolder::list(&files, &at("out")).expect("readable");
+        assert_eq!(shown(&listed), "out: / models/ models/bert/ models/bert/model=7");
     }
 
     #[test]

@@ -238,7 +238,15 @@ impl Outputs<'_> {
                 union.add(0, own.upload(writer)?);
             }
             for (rank, info) in parts {
-                union.add(*rank, tree_of_rank(writer, info, self.scratch)?);
+                let tree =
+                    tree_of_rank(writer, info, self.scratch).map_err(|error| match error {
+                        // No further try can bring it back.
+                        TransferError::NotFound(_) => {
+                            TransferError::Invalid(format!("the folder of rank {rank} was deleted"))
+                        }
+                        other => other,
+                    })?;
+                union.add(*rank, tree);
             }
             Self::commit(writer, name, &union.finish())
         })
