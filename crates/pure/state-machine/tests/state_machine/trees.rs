@@ -217,6 +217,29 @@ fn a_commit_deletes_the_chunks_that_its_holder_did_not_use() {
 }
 
 #[test]
+fn the_newest_snapshot_stays_while_its_task_runs() {
+    let world = &mut world();
+    let epoch = world.running("t", |it| it.mut_checkpoints().path = "out".into());
+    let task = Writer("", Holder { task_id: "t".into(), lease_epoch: epoch, ..Holder::default() });
+    let update = |kind| {
+        let update = Some(CheckpointUpdate { kind: Some(kind), ..Default::default() }).into();
+        let task_id = "t".into();
+        Kind::update_checkpoints(UpdateCheckpoints { task_id, epoch, update, ..Default::default() })
+    };
+    world.ok(update(CheckpointUpdate_oneof_kind::begin(true)));
+    for text in ["first", "second"] {
+        let root = task.store(world, text, ChunkUse { is_root: true, ..page(&[]) });
+        let commit =
+            SnapshotCommit { manifest_artifact: root, is_tree: true, ..Default::default() };
+        world.ok(update(CheckpointUpdate_oneof_kind::commit(commit)));
+    }
+    world.must(remove("t/checkpoints@2"), Outcome::PRECONDITION);
+    world.ok(remove("t/checkpoints@1"));
+    world.ok(expire("t", epoch));
+    world.ok(remove("t/checkpoints@2"));
+}
+
+#[test]
 fn a_page_keeps_no_chunk_that_its_writer_cannot_read() {
     let world = &mut world();
     let open = user(ANNA).chunk(world, "open");

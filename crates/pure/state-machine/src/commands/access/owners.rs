@@ -12,12 +12,11 @@ use super::groups;
 use crate::error::Fault;
 use crate::machine::Machine;
 use crate::reply::refuse;
-use crate::versions::OWNERS_AND_RESULTS;
+use crate::versions::{OWNERS_AND_RESULTS, TREES};
 use crate::{read, views};
 
 /// What follows the id of a task or a job in the names of its results.
-const RESULTS: [&str; 6] =
-    ["outputs", "files", "earlier", "checkpoints", "kept-checkpoints", "model"];
+const RESULTS: [&str; 5] = ["outputs", "files", "earlier", "checkpoints", "model"];
 
 /// The object that a command changes.
 enum Target<'a> {
@@ -106,7 +105,8 @@ fn check_target(machine: &Machine<'_>, target: &Target<'_>) -> Result<(), Fault>
 fn check_new_version(machine: &Machine<'_>, name: &str, keep: u32) -> Result<(), Fault> {
     if let Some((id, owner)) = groups::reserved_for(machine, name)? {
         let next_part = name[id.len()..].split('/').nth(1).unwrap_or_default();
-        if RESULTS.contains(&next_part) {
+        let is_kept = next_part == "kept-checkpoints" && machine.has_version(TREES);
+        if is_kept || RESULTS.contains(&next_part) {
             check_owner(machine, "the name", name, &owner)?;
         }
     }

@@ -10,6 +10,7 @@
 
 use std::collections::VecDeque;
 
+use raftgrid_proto::checkpoints::SNAPSHOT_KIND;
 use raftgrid_proto::v1::{
     ArtifactName, ArtifactRow, ArtifactState, CommandReply, DeleteArtifact, Lineage, RemoveArtifact,
 };
@@ -337,6 +338,9 @@ fn find_reference(rows: &dyn Rows, artifact_id: u64) -> Result<Option<String>, R
         return Ok(Some(reference));
     }
     let Some(artifact) = read::artifact(rows, artifact_id)? else { return Ok(None) };
+    if let Some(writer) = find_snapshot_writer(rows, &artifact)? {
+        return Ok(Some(writer));
+    }
     let id = artifact_id.to_string();
     let Some(owner) = read::job(rows, artifact.job_sequence)? else { return Ok(None) };
     let job = owner.get_job();
@@ -348,6 +352,19 @@ fn find_reference(rows: &dyn Rows, artifact_id: u64) -> Result<Option<String>, R
     }
     // `JOB/model@latest` may have meant an older model when its reference was submitted.
     ArtifactReferences::find_live(rows, ArtifactReferences::models_of(owner.sequence))
+}
+
+/// Returns the running task that builds its next snapshot from the chunks of this one.
+fn find_snapshot_writer(rows: &dyn Rows, row: &ArtifactRow) -> Result<Option<String>, RowsError> {
+    let is_snapshot = row.is_tree && row.kind == SNAPSHOT_KIND;
+    let Some((owner, _)) = row.name.rsplit_once('/').filter(|_| is_snapshot) else {
+        return Ok(None);
+    };
+    let Some(folder) = read::checkpoints(rows, owner)? else { return Ok(None) };
+    let newest = names::newest(rows, &row.name)?;
+    let is_newest = newest.is_some_and(|(_, it)| it.artifact_id == row.artifact_id);
+    let task = read::task(rows, folder.task_sequence)?.filter(|it| is_newest && it.open_epoch != 0);
+    Ok(task.map(|it| format!("task {}", it.get_task().task_id)))
 }
 
 fn check_not_needed(reference: Option<String>, text: &str) -> Result<(), Fault> {
