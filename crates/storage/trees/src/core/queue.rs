@@ -10,6 +10,8 @@ use crate::limits::{AVOIDED_MS, QUICK_CHUNK_MS, SLOW_CHUNK_MS, WINDOW_FIRST, WIN
 /// The most urgent comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
+    /// A round waits for it, and it hardly uses the link. So it needs no place in the window.
+    SmallState,
     /// A program or a person waits for it.
     Restore,
     Outputs,
@@ -70,8 +72,8 @@ impl Queue {
             other.priority != Priority::States || ticket.priority == other.priority
         };
         let busy = lane.running.keys().filter(is_in_the_way).count();
-        if lane.waiting.first() == Some(&ticket) && busy < lane.window {
-            lane.waiting.remove(&ticket);
+        let has_turn = lane.waiting.first() == Some(&ticket) && busy < lane.window;
+        if (has_turn || ticket.priority == Priority::SmallState) && lane.waiting.remove(&ticket) {
             lane.running.insert(ticket, now_ms);
         }
         lane.running.contains_key(&ticket)
@@ -83,6 +85,7 @@ impl Queue {
         lane.waiting.remove(&ticket);
         let Some(started_ms) = lane.running.remove(&ticket) else { return };
         match now_ms.saturating_sub(started_ms) {
+            _ if ticket.priority == Priority::SmallState => {}
             ..QUICK_CHUNK_MS => lane.window = WINDOW_MAX.min(lane.window + 1),
             SLOW_CHUNK_MS.. => lane.window = lane.window.div_ceil(2),
             _ => {}

@@ -252,3 +252,14 @@ fn urgent_chunks_go_first_and_a_slow_link_gets_fewer() {
     let download = queue.add(Direction::Down, Priority::Restore);
     assert!(queue.start(download, SLOW_CHUNK_MS));
 }
+
+#[test]
+fn a_small_state_does_not_wait_for_a_full_window() {
+    let mut queue = Queue::default();
+    for number in 0..=WINDOW_FIRST {
+        let output = queue.add(Direction::Up, Priority::Outputs);
+        assert_eq!(queue.start(output, 0), number < WINDOW_FIRST);
+    }
+    let state = queue.add(Direction::Up, Priority::SmallState);
+    assert!(queue.start(state, 0));
+}

@@ -232,8 +232,8 @@ impl Keeper {
             if goes_on { Ok(()) } else { Err(TransferError::Cancelled) }
         };
         let store = self.control_plane.store();
-        let link =
-            Link { transfers: &self.transfers, store, priority: Priority::States, pace: &pace };
+        let priority = if is_large { Priority::States } else { Priority::SmallState };
+        let link = Link { transfers: &self.transfers, store, priority, pace: &pace };
         let holder = Holder {
             task_id: self.task.task_id.clone(),
             lease_epoch: self.task.epoch,
