@@ -216,12 +216,15 @@ def test_every_second_checkpoint_stays_after_its_deletion(job):
         assert shards_in(target / f"step-{step}") == shards[step]
 
 
-def test_a_pushed_folder_is_where_an_unchanged_gang_reads_it(job):
+def test_a_gang_fetches_a_pushed_folder_once_and_finds_it_at_its_path(job):
     source = job.folder / "text"
     write(source / "train.txt", "to be")
     write(source / "more/val.txt", "or not")
+    write(source / "more/test.txt", os.urandom(MB).hex())
     job.grid.run("artifact", "push", source, "shakespeare")
+    before = counted(job.grid, "download_bytes")
     job.start(*MARKED, "--input", "data/text=shakespeare")
     for rank in (0, 1):
         assert job.ask(rank, "files('data/text/')") == files(source)
         assert job.ask(rank, "Path('data/text/more/val.txt').read_text()") == "or not"
+    assert 2 * MB <= counted(job.grid, "download_bytes") - before < 3 * MB

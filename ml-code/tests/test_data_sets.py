@@ -9,6 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from dev_cluster import wait_until
+from machines import OWN_MOUNTS, require_mounts
+from test_bytes import counted
 
 from raftgrid.client import Client
 
@@ -93,7 +96,8 @@ def test_equal_local_inputs_are_one_artifact_and_a_large_file_is_a_file(grid, tm
 
 
 def test_a_file_that_changes_during_the_push_gives_no_version(grid, tmp_path):
-    data = write(tmp_path / "data", {"growing": bytes(MIB)})
+    files = {"first": os.urandom(8 * MIB), "growing": bytes(MIB)}
+    data = write(tmp_path / "data", files)
     has_grown = threading.Event()
     is_over = threading.Event()
 
@@ -113,6 +117,55 @@ def test_a_file_that_changes_during_the_push_gives_no_version(grid, tmp_path):
         writer.join()
     assert refused.returncode and "growing" in refused.stderr and "changed" in refused.stderr
     assert grid.run("artifact", "describe", "torn", check=False).returncode
+
+    # The next push continues. With its parity, the first file would be 12 MiB.
+    before = counted(grid, "upload_bytes")
+    grid.run("artifact", "push", data, "torn")
+    assert MIB <= counted(grid, "upload_bytes") - before < 4 * MIB
+
+
+def test_a_push_that_does_not_fit_gives_its_space_back(lab):
+    [first] = lab.found("first")
+    first.restart_with("controld.toml", '[artifacts]\nbytes_max = "10MB"')
+    wait_until(lambda: "10000000" in first.run("-o", "json", "artifact", "ls", "--usage").stdout)
+    kept = {"part-0": os.urandom(2 * MIB)}
+    write(first.home / "data", kept)
+    first.run("artifact", "push", "data", "set")
+    more = {f"part-{number}": os.urandom(2 * MIB) for number in range(1, 6)}
+    write(first.home / "more", kept | more)
+    refused = first.run("artifact", "push", "more", "more", "--timeout", "3s", check=False)
+    assert refused.stderr.count("the largest are unfinished uploads") == 1, refused.stderr
+    assert first.run("artifact", "describe", "more", check=False).returncode
+
+    first.push("other", os.urandom(6 * MIB))
+    first.run("artifact", "get", "set", "copy/")
+    assert read(first.home / "copy") == kept
+
+
+def test_a_data_set_beyond_the_limit_is_refused_before_it_is_read(grid, tmp_path):
+    data = write(tmp_path / "data", {"sparse": b""})
+    os.truncate(data / "sparse", 9 << 40)
+    before = stored_bytes(grid)
+    refused = grid.run("artifact", "push", data, "huge", check=False)
+    assert refused.returncode and "more than 8 TiB" in refused.stderr
+    assert stored_bytes(grid) <= before + MIB
+
+
+def test_a_download_to_a_full_disk_fails_and_changes_no_file(grid, tmp_path):
+    require_mounts()
+    files = {"old": b"new", "large": os.urandom(3 * MIB)}
+    grid.run("artifact", "push", write(tmp_path / "data", files), "too-large")
+    script = """
+        mount -t tmpfs -o size=2m small "$0" && cd "$0" && printf old > old
+        "$@" artifact get too-large ./ || echo failed with $(ls) $(cat old)
+        mount -o remount,size=9m "$0"
+        "$@" artifact get too-large ./ > /dev/null && diff -r . ../data && echo whole
+    """
+    (tmp_path / "small").mkdir()
+    command = [*OWN_MOUNTS, "sh", "-c", script, tmp_path / "small", *grid.command()]
+    done = subprocess.run(command, env=grid.environ, capture_output=True, text=True, check=False)
+    assert done.stdout.splitlines() == ["failed with old old", "whole"], done.stderr
+    assert "No space left on device" in done.stderr
 
 
 def test_a_folder_output_is_a_tar_file_or_the_files_that_match(grid, tmp_path):

@@ -30,6 +30,9 @@ pub trait Pace: Sync {
     /// Several threads call it between their messages, and it may block. `bytes` of the files have
     /// been finished since the last call. An error ends the transfer.
     fn proceed(&self, bytes: u64) -> Result<(), TransferError>;
+
+    /// Tells it that the writer holds this chunk now.
+    fn note_chunk(&self, _chunk: u64) {}
 }
 
 impl<F: Fn(u64) -> Result<(), TransferError> + Sync> Pace for F {

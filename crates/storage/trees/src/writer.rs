@@ -136,7 +136,7 @@ impl Writer<'_> {
             chunk: Some(ChunkUse { holder, is_private: self.is_private, ..chunk }).into(),
             ..BeginChunkRequest::default()
         };
-        store_chunk(self.link, &request, bytes)
+        store_chunk(self.link, &request, bytes).inspect(|id| self.link.pace.note_chunk(*id))
     }
 
     /// Stores the pages of a tree that aren't known, and returns the id of its root.

@@ -1,6 +1,6 @@
 //! What takes the most space, for a user who must delete something.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState};
 
@@ -17,10 +17,12 @@ pub fn largest(
 ) -> Result<Vec<(String, u64)>, RowsError> {
     let mut stored = BTreeMap::new();
     let mut parents = BTreeMap::new();
+    let mut chunks = BTreeSet::new();
     read::each(rows, Table::Artifact, &[], &[], |row: ArtifactRow| {
         let has_files = row.state == ArtifactState::ARTIFACT_COMMITTED && !row.has_lineage();
         if has_files && is_in_group(&row.principal, group) {
             let name = row.names.first().map_or(&row.name, |it| &it.name).clone();
+            chunks.extend(row.has_chunk().then_some(row.artifact_id));
             parents.extend(row.chunks.iter().map(|chunk| (*chunk, row.artifact_id)));
             stored.insert(row.artifact_id, (row.job_id, name, row.total_bytes));
         }
@@ -31,7 +33,11 @@ pub fn largest(
         // A chunk counts for the newest tree that keeps it.
         let top = std::iter::successors(Some(id), |id| parents.get(id)).last().unwrap_or(id);
         let (job_id, name, _) = &stored[top];
-        *sums.entry(owner(rows, *top, job_id, name)?).or_default() += bytes;
+        let owner = match chunks.contains(top) {
+            true => "unfinished uploads".to_owned(),
+            false => owner(rows, *top, job_id, name)?,
+        };
+        *sums.entry(owner).or_default() += bytes;
     }
     let mut all = Vec::from_iter(sums);
     all.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));

@@ -11,7 +11,6 @@ use crate::calls::{find, propose, read, read_at};
 use crate::context::Context;
 use crate::failure::{Answer, Failure, invalid, not_found};
 use crate::resources::resumable_uploads::Progress;
-use crate::serving::largest::with_largest;
 use crate::serving::router::Router;
 use crate::serving::streams::{Incoming, Outgoing};
 use crate::shared::Core;
@@ -46,8 +45,7 @@ async fn begin_chunk(
     check_version(&core).await?;
     let bytes = core.ports.bytes.clone();
     let caller = context.caller.clone();
-    let begun = core.data_pool.run(move || bytes.begin_chunk(&caller, &request)).await?;
-    with_largest(&core, &context, begun.map_err(Failure::from)).await
+    core.data_pool.run(move || bytes.begin_chunk(&caller, &request)).await?.map_err(Failure::from)
 }
 
 impl UploadChunk for FragmentPart {

@@ -8,6 +8,7 @@ use raftgrid_proto::v1::Holder;
 use raftgrid_terminal::output::Output;
 use raftgrid_trees::{Entry, KnownPieces, NewFile, Pace, Stored, TransferError, Tree, Writer};
 
+use super::held_chunks::HeldChunks;
 use super::transfer::{link, with_progress};
 
 pub(super) const FILE_KIND: &str = "file";
@@ -36,6 +37,7 @@ impl DataSet {
         &mut self,
         client: &Client,
         base: &Tree,
+        held: &HeldChunks,
         output: Output,
     ) -> Result<u64, TransferError> {
         let mut new = Vec::new();
@@ -54,7 +56,7 @@ impl DataSet {
             self.content.read(files[at].path, &new[at].1.entry, offset, buffer)
         };
         let all_pieces = with_progress("uploading", total_bytes, output, |pace| {
-            writer(client, pace).files(&files, &source, &KnownPieces::of(base))
+            writer(client, &held.following(pace)).files(&files, &source, &KnownPieces::of(base))
         })?;
         for ((_, stored), pieces) in new.into_iter().zip(all_pieces) {
             stored.pieces = pieces.unwrap_or_default();

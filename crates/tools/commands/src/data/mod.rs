@@ -4,6 +4,7 @@ pub mod artifact;
 mod bucket;
 mod data_set;
 mod download;
+mod held_chunks;
 pub mod kv;
 pub(crate) mod kv_import;
 mod local_folder;

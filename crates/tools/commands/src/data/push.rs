@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::{self, Seek};
 use std::path::Path;
+use std::sync::Arc;
 
 use raftgrid_base::hex;
 use raftgrid_client::{Client, Upload};
@@ -15,6 +16,7 @@ use raftgrid_terminal::output::{Output, Progress};
 use raftgrid_trees::{TransferError, Tree, TreeError, Unpaced, paths};
 
 use super::data_set::{DataSet, FILE_KIND, writer};
+use super::held_chunks::HeldChunks;
 use super::transfer::{failure, open, stat};
 use super::versions::{LastPush, own_tree};
 use super::{bucket, local_folder};
@@ -130,6 +132,7 @@ struct TreePush<'a> {
     /// The earlier version, or an empty tree.
     base: Tree,
     last: LastPush,
+    held: Arc<HeldChunks>,
     read_bytes: u64,
 }
 
@@ -157,7 +160,8 @@ impl<'a> TreePush<'a> {
             None => local_folder::list(&real, &base, &warn)
                 .map_err(|error| unreadable(source, &error))?,
         };
-        let mut push = Self { client, source, output, data, base, last, read_bytes: 0 };
+        let held = Arc::default();
+        let mut push = Self { client, source, output, data, base, last, held, read_bytes: 0 };
         push.check().and_then(|()| push.send()).map_err(|error| push.failure(error))?;
         Ok(push)
     }
@@ -171,14 +175,16 @@ impl<'a> TreePush<'a> {
     }
 
     fn send(&mut self) -> std::result::Result<(), TransferError> {
-        self.read_bytes = self.data.upload(self.client, &self.base, self.output)?;
+        self.read_bytes = self.data.upload(self.client, &self.base, &self.held, self.output)?;
         Ok(())
     }
 
     fn commit(&mut self, name: &str, keep: u32) -> Result<PutArtifactResponse> {
         let kind = self.data.kind().to_owned();
         let commit = CommitTree { kind, name: name.to_owned(), keep, ..CommitTree::default() };
-        let writer = writer(self.client, &Unpaced);
+        let held = self.held.clone();
+        let pace = held.following(&Unpaced);
+        let writer = writer(self.client, &pace);
         let stored = match writer.commit(&self.data.tree, commit.clone()) {
             // The base was deleted during the upload, with its chunks.
             Err(TransferError::NotFound(_)) => {
@@ -193,6 +199,10 @@ impl<'a> TreePush<'a> {
     }
 
     fn failure(&self, error: TransferError) -> Failure {
+        // A quota refuses with `Denied`.
+        if matches!(error, TransferError::Full(_) | TransferError::Denied(_)) {
+            self.held.delete(self.client);
+        }
         failure(error).about(self.source.display())
     }
 }
