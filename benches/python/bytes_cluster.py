@@ -15,8 +15,7 @@ REPLICAS = ["replica-1", "replica-2", "replica-3"]
 PEER = "peer"
 """The machine of rclone's server."""
 COMMAND_TIMEOUT_S = 900
-DELETION_WAIT_S = 20
-EMPTY_BYTES_MAX = 20_000_000
+DELETION_POLL_S = 1
 BEGAN = time.monotonic()
 
 
@@ -77,17 +76,16 @@ class SecuredCluster:
     def term(self):
         return max(it["term"] for it in self.json("cluster", "status") if it.get("term"))
 
-    def wait_until_empty(self):
-        """Gives the replicas some time to delete, so that the next run doesn't pay for it."""
+    def wait_for_deletions(self):
+        """Keeps the next run from paying for the last one."""
         blobs = [self.folder / replica / "raftgrid/replica/blobs" for replica in REPLICAS]
-        deadline = time.monotonic() + DELETION_WAIT_S
-        while time.monotonic() < deadline:
+        sizes = []
+        # They never become empty, because the history of keys has a gang's messages for an hour.
+        while len(sizes) < 2 or sizes[-1] != sizes[-2]:
+            time.sleep(DELETION_POLL_S)
             # du reports an error if a replica deletes a file during the count.
             listed = subprocess.run(["du", "-scb", *blobs], capture_output=True, check=False)
-            if int(listed.stdout.split()[-2]) <= EMPTY_BYTES_MAX:
-                return
-            time.sleep(0.3)
-        say("the replicas still have deleted data")
+            sizes.append(int(listed.stdout.split()[-2]))
 
     def keep_logs(self, target):
         for log in self.folder.glob("*/raftgrid/*log"):

@@ -64,7 +64,7 @@ class Gang:
             time.sleep(POLL_MIN_S)
         self._cluster.gridctl("job", "rm", self.name)
         shutil.rmtree(self._folder)
-        self._cluster.wait_until_empty()
+        self._cluster.wait_for_deletions()
 
     def ask(self, *order, rank=0):
         put(self._folder / f"{rank}.order", order)
