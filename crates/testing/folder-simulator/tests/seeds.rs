@@ -32,6 +32,7 @@ fn rare_cases_keep_the_invariants() {
         (974_961_145, "a kill while a large log is uploaded"),
         (974_939_222, "a folder is cleared before each of its saves has rested"),
         (974_962_189, "no save rests, and an earlier attempt has left a later step"),
+        (838_817_274, "an older save is put back beside a later one on shared storage"),
     ] {
         assert_eq!(run(seed, None).violation, None, "{case}");
     }

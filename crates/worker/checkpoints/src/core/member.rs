@@ -49,7 +49,7 @@ impl Member {
         start: Start,
         rules: &Rules,
     ) -> io::Result<Self> {
-        let mut tracker = Tracker::start(disk, share, rules)?;
+        let mut tracker = Tracker::start(disk, share, start.newest.as_deref(), rules)?;
         let listing = tracker.first_look(disk)?.clone();
         Ok(Self {
             rank,

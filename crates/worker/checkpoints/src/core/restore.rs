@@ -207,7 +207,7 @@ fn without_deleted(given: &Tree, record: &Record, present: &Entries, rules: &Rul
 /// Returns what the folder on shared storage must have. It decides what exists. Its complete
 /// checkpoints stay, and an incomplete one gets its stored files back.
 fn of_shared_storage(disk: &mut dyn Disk, given: &Tree, rules: &Rules) -> io::Result<Tree> {
-    let mut tracker = Tracker::start(disk, &Share::whole(given, 0), rules)?;
+    let mut tracker = Tracker::start(disk, &Share::whole(given, 0), None, rules)?;
     let listings: Listings = BTreeMap::from([(0, tracker.first_look(disk)?.clone())]);
     let found = Basis { given, stored: given, rules, is_final: false }.all_complete(&listings);
     let is_rotated = was_rotated_away(given, &found, tracker.present());

@@ -59,8 +59,14 @@ pub(super) struct Tracker {
 }
 
 impl Tracker {
-    /// Call it before the program starts. `share` is what this member has restored.
-    pub(super) fn start(disk: &dyn Disk, share: &Share, rules: &Rules) -> io::Result<Self> {
+    /// Call it before the program starts. `share` is what this member has restored, and
+    /// `resumed` is the checkpoint that the program gets.
+    pub(super) fn start(
+        disk: &dyn Disk,
+        share: &Share,
+        resumed: Option<&str>,
+        rules: &Rules,
+    ) -> io::Result<Self> {
         let given = &share.tree;
         let quiet_ms = rules.quiet_ms;
         let at_start = disk.scan()?;
@@ -74,12 +80,17 @@ impl Tracker {
         let newest =
             newest.filter(|(path, it)| it.kind != Kind::Folder && stored_as(path, it).is_some());
         let newest_ns = newest.map(|(_, entry)| entry.changed_ns).min();
+        // A restore may just have put the newest stored files back, so their times prove nothing.
+        let later = resumed.filter(|_| resumed != given.newest.as_deref());
+        let is_earlier = |path: &str, entry: &Entry| {
+            Some(entry.changed_ns) < newest_ns && !paths::upwards(path).any(|it| Some(it) == later)
+        };
         for (path, entry) in oldest_first(&at_start) {
             let stored = stored_as(path, entry);
             let born = match stored {
                 Some(stored) => stored.born,
                 // Only storage that has outlived an attempt can have a save after the snapshot.
-                None if rules.is_private || Some(entry.changed_ns) < newest_ns => 0,
+                None if rules.is_private || is_earlier(path, entry) => 0,
                 None => tracker.history.tick(),
             };
             if entry.kind != Kind::Folder {
