@@ -31,7 +31,7 @@ pub trait Pace: Sync {
     /// been finished since the last call. An error ends the transfer.
     fn proceed(&self, bytes: u64) -> Result<(), TransferError>;
 
-    /// Tells it that the writer holds this chunk now.
+    /// The writer calls it for each chunk that it has stored, or has found in the cluster.
     fn note_chunk(&self, _chunk: u64) {}
 }
 

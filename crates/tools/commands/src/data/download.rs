@@ -115,7 +115,7 @@ impl Turn {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        // The next download uses a file that stays.
+        // If this fails, the next download locks the same file.
         let _ = fs::remove_file(&self.path);
     }
 }

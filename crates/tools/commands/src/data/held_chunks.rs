@@ -1,6 +1,6 @@
-//! Remembers the chunks of a push, so that one that doesn't fit can give their space back.
+//! Remembers the chunks of a push. If the push doesn't fit, it deletes them.
 //!
-//! The cluster would keep them for a day, and no job could store a checkpoint until then.
+//! Otherwise they would fill the cluster for a day, and no job could store a checkpoint.
 
 use parking_lot::Mutex;
 use raftgrid_client::{Client, ClientError};
@@ -12,15 +12,15 @@ use raftgrid_trees::{Pace, TransferError};
 pub(super) struct HeldChunks(Mutex<Vec<u64>>);
 
 impl HeldChunks {
-    /// Returns the pace for a writer whose chunks it remembers.
+    /// Wraps `pace`, so that each chunk of the writer is added to this list.
     pub(super) fn following<'a>(&'a self, pace: &'a dyn Pace) -> impl Pace {
         Following { held: self, pace }
     }
 
-    /// The cluster refuses to delete those that a tree has. After an outage, the rest expires.
+    /// The cluster keeps the chunks that a tree needs. If it is unreachable, all others expire.
     pub(super) fn delete(&self, client: &Client) {
         let chunks = self.0.lock();
-        // Pages come last, and keep other chunks.
+        // The newest go first, because a page keeps the chunks that were stored before it.
         let _ = try_map(chunks.iter().rev(), WINDOW_MAX, |chunk| {
             let error = client.delete_artifact(&chunk.to_string(), false).err();
             error.filter(ClientError::retryable).map_or(Ok(()), Err)

@@ -45,7 +45,7 @@ fn describe(found: &Metadata) -> Option<Entry> {
     }
     let mode = if found.mode() & 0o100 == 0 { 0o644 } else { 0o755 };
     let entry = Entry::new(Kind::File { bytes: found.len() }, found);
-    // The base may come from another folder, whose files were written in the same step of time.
+    // Two files can have equal sizes and times. The inode tells them apart.
     let changed_ns = entry.changed_ns ^ found.ino().rotate_left(32).cast_signed();
     found.is_file().then_some(Entry { mode, changed_ns, ..entry })
 }

@@ -118,7 +118,7 @@ fn settings(spec: &JobSpec) -> BTreeMap<String, String> {
     if let Some(task) = spec.task.as_mut() {
         task.bundle_artifact.clear();
     }
-    // The cluster takes it from the script.
+    // The user doesn't set the mode. The cluster records it when the script starts.
     if let Some(train) = spec.train.as_mut() {
         train.clear_mode();
     }

@@ -222,7 +222,7 @@ impl<'a> Builder<'a> {
 
     fn add(&mut self, judged: &Judged<'a>) {
         let save = &judged.save;
-        // It looks at all files of the save, so the loop below must not ask.
+        // This call visits all files of the save. In the loop below, it would be quadratic.
         let is_unstored = judged.is_unstored();
         let is_whole = judged.verdict.is_ok() && is_unstored;
         if save.top().is_some() && judged.candidate.is_none() && self.is_young(judged) {

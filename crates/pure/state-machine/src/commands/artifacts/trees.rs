@@ -62,7 +62,7 @@ fn check(machine: &Machine<'_>, command: &CommitTree, writer: &Writer) -> Result
     groups::check_name(machine, group_of(&writer.principal), &command.name)
 }
 
-/// The size is the writer's word, and sums of sizes must not overflow.
+/// A writer can claim any size. The limit keeps sums of sizes from overflowing.
 pub(super) fn check_size(tree_bytes: u64) -> Result<(), Fault> {
     if tree_bytes > TREE_BYTES_MAX {
         return Err(invalid("tree_bytes", format!("must be at most {TREE_BYTES_MAX}")));
