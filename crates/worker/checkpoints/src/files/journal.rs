@@ -15,7 +15,7 @@ use raftgrid_trees::paths;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 
-use super::raw_events::{Raw, Waiting};
+use super::raw_events::{Access, Raw, Waiting};
 use crate::core::disk::Event;
 use crate::limits::EVENTS_MAX;
 
@@ -92,6 +92,8 @@ enum Use {
     Writing,
     /// It was written before its folder had a watch. Its writer may not have closed it yet.
     Found,
+    /// The same, but the watch came so early that the writer's `open` still causes an event.
+    FoundBeforeOpen,
 }
 
 /// A file in a folder that had no watch yet.
@@ -171,7 +173,10 @@ impl Watcher {
         let next = match before {
             _ if flags.contains(ReadFlags::CLOSE_WRITE) => None,
             Some(Use::Writing) => before,
-            Some(Use::Found) if flags.contains(ReadFlags::MODIFY) => Some(Use::Writing),
+            Some(Use::FoundBeforeOpen) if flags.contains(ReadFlags::OPEN) => Some(Use::Found),
+            Some(Use::Found | Use::FoundBeforeOpen) if flags.contains(ReadFlags::MODIFY) => {
+                Some(Use::Writing)
+            }
             _ if flags.contains(ReadFlags::MODIFY) => {
                 self.push(&location, Event::Written);
                 Some(Use::Writing)
@@ -241,12 +246,13 @@ impl Watcher {
             return;
         }
         waiting.read(&self.queue);
-        found.retain(|it| !waiting.announces(it.watch, &it.file));
+        found.retain(|it| !waiting.has(Access::Create, it.watch, &it.file));
         found.sort();
-        for Found { file, .. } in found {
+        for Found { file, watch, .. } in found {
             let rest = file.strip_prefix(folder).unwrap_or(&file);
             self.push(&written_at.join(rest), Event::Written);
-            self.uses.insert(file, Use::Found);
+            let is_early = folder == written_at && waiting.has(Access::Open, watch, &file);
+            self.uses.insert(file, if is_early { Use::FoundBeforeOpen } else { Use::Found });
         }
     }
 

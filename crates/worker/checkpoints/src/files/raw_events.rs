@@ -11,7 +11,12 @@ use rustix::fs::inotify::{self, ReadFlags};
 
 use crate::limits::EVENTS_MAX;
 
-const BIRTHS: ReadFlags = ReadFlags::CREATE.union(ReadFlags::MOVED_TO);
+/// The events that come before a file has content.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Access {
+    Create,
+    Open,
+}
 
 /// An event of the kernel.
 pub(super) struct Raw {
@@ -22,12 +27,23 @@ pub(super) struct Raw {
     pub(super) name: PathBuf,
 }
 
+impl Raw {
+    fn key(&self) -> Option<(i32, PathBuf, Access)> {
+        let access = match self.flags {
+            flags if flags.intersects(ReadFlags::CREATE | ReadFlags::MOVED_TO) => Access::Create,
+            flags if flags.contains(ReadFlags::OPEN) => Access::Open,
+            _ => return None,
+        };
+        Some((self.watch, self.name.clone(), access))
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Waiting {
     events: VecDeque<Raw>,
-    /// How many of them create each name, by its watch. Each new folder asks, so a search of all
+    /// How many of them there are for each watch and name. Each new folder asks, so a search of all
     /// events would be quadratic.
-    births: BTreeMap<(i32, PathBuf), u32>,
+    counts: BTreeMap<(i32, PathBuf, Access), u32>,
 }
 
 impl Waiting {
@@ -41,8 +57,8 @@ impl Waiting {
             let name = PathBuf::from(name.unwrap_or_default());
             let raw =
                 Raw { watch: event.wd(), flags: event.events(), cookie: event.cookie(), name };
-            if raw.flags.intersects(BIRTHS) {
-                *self.births.entry((raw.watch, raw.name.clone())).or_default() += 1;
+            if let Some(key) = raw.key() {
+                *self.counts.entry(key).or_default() += 1;
             }
             self.events.push_back(raw);
         }
@@ -50,15 +66,15 @@ impl Waiting {
 
     pub(super) fn pop(&mut self) -> Option<Raw> {
         let raw = self.events.pop_front()?;
-        if raw.flags.intersects(BIRTHS) {
-            self.births.entry((raw.watch, raw.name.clone())).and_modify(|count| *count -= 1);
+        if let Some(key) = raw.key() {
+            self.counts.entry(key).and_modify(|count| *count -= 1);
         }
         Some(raw)
     }
 
-    /// Whether one of the events creates this file in the folder with this watch.
-    pub(super) fn announces(&self, watch: i32, file: &Path) -> bool {
+    /// Whether one of the events is such an access to this file, in the folder with this watch.
+    pub(super) fn has(&self, access: Access, watch: i32, file: &Path) -> bool {
         let name = file.file_name().unwrap_or_default();
-        self.births.get(&(watch, name.into())).is_some_and(|count| *count > 0)
+        self.counts.get(&(watch, name.into(), access)).is_some_and(|count| *count > 0)
     }
 }

@@ -9,10 +9,12 @@ use raftgrid_proto::v1::CheckpointSpec;
 use raftgrid_trees::{Digest, Piece, Stored, Tree, paths};
 use tempfile::TempDir;
 
+use super::journal;
 use super::local_disk::{LocalDisk, is_local};
 use super::open_files::open_for_writing;
 use super::restore::{Restore, missing};
 use super::scan::scan;
+use crate::core::disk::Event;
 use crate::core::known::KnownFiles;
 use crate::core::listing::{Content, Listing};
 use crate::core::member::{Member, Moment};
@@ -365,5 +367,22 @@ fn a_file_of_another_rank_with_the_same_times_is_not_taken_for_the_own_one() {
         let tree = &Share::whole(&tree, rank).tree;
         let steps = Restore { root: &root, tree, storage: Storage::Private }.prepare();
         assert_eq!(missing(&steps.expect("writable")).count(), fetched);
+    }
+}
+
+/// The journal adds the watch of a new folder while the program writes there. In some of these
+/// folders, that happens between the creation of a file and the event that it is open.
+#[test]
+fn a_file_in_a_new_folder_counts_as_written_once() {
+    let (_outer, root) = folder(&["first"]);
+    let journal = journal::start(&root).expect("Linux has inotify");
+    for step in 0..1_000 {
+        let paths = Vec::from_iter((0..8).map(|shard| format!("step-{step}/shard-{shard}")));
+        paths.iter().for_each(|path| write(&root, path, b"weights"));
+        let mut events = journal.take();
+        events.sort_by_key(|event| format!("{event:?}"));
+        assert_eq!(events, Vec::from_iter(paths.into_iter().map(Event::Written)));
+        fs::remove_dir_all(root.join(format!("step-{step}"))).expect("writable");
+        journal.take();
     }
 }
