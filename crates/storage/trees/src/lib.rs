@@ -41,7 +41,7 @@ pub use entry::{Entry, Kind};
 pub use error::{TransferError, TreeError};
 pub use fetch::Fetch;
 pub use fragment::Fragment;
-pub use link::{Link, Pace, Transfers, Unpaced};
+pub use link::{Link, Pace, RunningSync, Transfers, Unpaced};
 pub use piece::{Digest, Piece};
 pub use reader::{OpenTree, Reader, is_tree};
 pub use shelf::Shelf;

@@ -41,6 +41,8 @@ pub const WINDOW_MAX: usize = 8;
 /// The window grows after a chunk that was quicker, and halves after one that was slower.
 pub const QUICK_CHUNK_MS: u64 = 2_000;
 pub const SLOW_CHUNK_MS: u64 = 20_000;
+/// The longest pause of an upload for the sync of a training. A replica ends a silent upload later.
+pub const SYNC_PAUSE_MS: u64 = raftgrid_proto::limits::STATE_CHUNK_PAUSE_MS;
 /// How long transfers avoid a replica that they couldn't reach.
 pub const AVOIDED_MS: u64 = 30_000;
 /// How long a chunk is tried while the cluster is unavailable.

@@ -1,11 +1,13 @@
 //! Runs the queue for the threads of all transfers in a process.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use raftgrid_os::clock::boottime_ms;
 
 use crate::core::queue::{Direction, Priority, Queue, Ticket};
+use crate::core::syncs::Syncs;
 use crate::error::TransferError;
 use crate::store::Store;
 
@@ -17,9 +19,26 @@ const POLL: Duration = Duration::from_millis(100);
 pub struct Transfers {
     queue: Mutex<Queue>,
     changed: Condvar,
+    syncs: Mutex<Syncs>,
+    sync_ended: Condvar,
+}
+
+/// The sync of a trainer on this machine. Outputs and checkpoints yield to it until it is dropped.
+pub struct RunningSync(Arc<Transfers>);
+
+impl Drop for RunningSync {
+    fn drop(&mut self) {
+        self.0.syncs.lock().end(boottime_ms());
+        self.0.sync_ended.notify_all();
+    }
 }
 
 impl Transfers {
+    pub fn begin_sync(self: &Arc<Self>) -> RunningSync {
+        self.syncs.lock().begin(boottime_ms());
+        RunningSync(self.clone())
+    }
+
     pub(crate) fn with_queue<T>(&self, work: impl FnOnce(&mut Queue, u64) -> T) -> T {
         work(&mut self.queue.lock(), boottime_ms())
     }
@@ -88,6 +107,17 @@ impl<'a> Link<'a> {
             if has_started {
                 transfers.changed.notify_all();
                 return Ok(permit);
+            }
+        }
+    }
+
+    /// Call it before each message of an upload. A state follows the syncs of its own trainer,
+    /// through its pace.
+    pub(crate) fn yield_to_syncs(&self) {
+        if matches!(self.priority, Priority::Outputs | Priority::Checkpoints) {
+            let mut syncs = self.transfers.syncs.lock();
+            while syncs.must_yield(boottime_ms()) {
+                self.transfers.sync_ended.wait_for(&mut syncs, POLL);
             }
         }
     }

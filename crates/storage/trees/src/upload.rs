@@ -9,7 +9,7 @@ use raftgrid_proto::v1::{BeginChunkRequest, BeginChunkResponse, FragmentPlace};
 use crate::core::upload::{ChunkUpload, Step};
 use crate::error::TransferError;
 use crate::fragment::Fragment;
-use crate::link::{Link, Pace};
+use crate::link::Link;
 
 /// Makes a chunk durable, unless the cluster has it. Returns its id.
 pub(crate) fn store_chunk(
@@ -32,7 +32,7 @@ pub(crate) fn store_chunk(
                 transfers.with_queue(|queue, now_ms| upload.sent(queue, now_ms, &chunk, answers))
             }
             Step::Relay => {
-                let mut body = Paced { body: Cursor::new(bytes), pace };
+                let mut body = Paced { body: Cursor::new(bytes), link };
                 let answer = store.relay_chunk(request, &mut body);
                 transfers.with_queue(|_, now_ms| upload.relayed(now_ms, answer))
             }
@@ -56,7 +56,7 @@ fn send_fragments(
     let layout = Layout::new(coding, bytes.len() as u64);
     try_map(chunk.missing.as_slice(), chunk.missing.len(), |place: &FragmentPlace| {
         let body = Fragment::new(bytes, layout, place.fragment as usize);
-        let mut body = Paced { body, pace: link.pace };
+        let mut body = Paced { body, link };
         Ok(link.store.put_fragment(&place.address, chunk.artifact_id, &mut body, resumes))
     })
 }
@@ -64,12 +64,13 @@ fn send_fragments(
 /// Asks the pace before each message.
 struct Paced<'a, T> {
     body: T,
-    pace: &'a dyn Pace,
+    link: Link<'a>,
 }
 
 impl<T: Read + Seek> Read for Paced<'_, T> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.pace.proceed(0).map_err(io::Error::other)?;
+        self.link.yield_to_syncs();
+        self.link.pace.proceed(0).map_err(io::Error::other)?;
         let mut filled = 0;
         while filled < buffer.len() {
             match self.body.read(&mut buffer[filled..])? {

@@ -5,4 +5,5 @@ pub mod packing;
 pub mod pages;
 pub mod queue;
 pub mod sharing;
+pub mod syncs;
 pub mod upload;

@@ -263,3 +263,28 @@ fn a_small_state_does_not_wait_for_a_full_window() {
     let state = queue.add(Direction::Up, Priority::SmallState);
     assert!(queue.start(state, 0));
 }
+
+#[test]
+fn a_checkpoint_waits_for_a_sync_and_a_small_state_does_not() {
+    let cluster = Cluster::default();
+    let transfers = Arc::new(Transfers::default());
+    let upload = |priority| {
+        let link = Link { priority, ..link(&cluster, &transfers) };
+        let file = NewFile { path: "weights", bytes: 10, is_optional: false };
+        let source = |_, _, buffer: &mut [u8]| {
+            buffer.fill(priority as u8);
+            Ok(())
+        };
+        let writer = Writer { link, holder: Holder::new(), is_private: false };
+        writer.files(&[file], &source, &KnownPieces::default()).unwrap();
+    };
+    let sync = transfers.begin_sync();
+    // If it paused, it would use up the pause of the checkpoint.
+    upload(Priority::SmallState);
+    std::thread::scope(|scope| {
+        let checkpoint = scope.spawn(|| upload(Priority::Checkpoints));
+        std::thread::sleep(std::time::Duration::from_millis(100));
+        assert!(!checkpoint.is_finished());
+        drop(sync);
+    });
+}

@@ -10,7 +10,7 @@ use raftgrid_proto::v1::{
     AwaitStateRequest, CommitStateRequest, GetStateRequest, HoldPurpose, Holder, StateChunk,
     StateId,
 };
-use raftgrid_trees::{Link, Priority, TransferError, Transfers, Writer};
+use raftgrid_trees::{Link, Priority, RunningSync, TransferError, Transfers, Writer};
 use slog::{Logger, warn};
 
 use super::file::StateFile;
@@ -30,6 +30,8 @@ struct Shared {
     queue: Queue<StateFile>,
     /// Uploads slow down during the sync of this round.
     syncing_round: Option<u64>,
+    /// Tells the worker's other uploads of that sync.
+    running_sync: Option<RunningSync>,
     /// Other workers may fetch sums from this one after its own sync has ended.
     serves_slices_until: Option<Instant>,
     is_dismissed: bool,
@@ -92,12 +94,16 @@ impl Keeper {
 
     /// Slows the uploads, because the gradients of this round need the link.
     pub fn begin_sync(&self, round: u64) {
-        self.shared.lock().syncing_round = Some(round);
+        let mut shared = self.shared.lock();
+        shared.syncing_round = Some(round);
+        shared.running_sync = Some(self.transfers.begin_sync());
     }
 
     /// Lets the uploads have the link, because the trainer computes again.
     pub fn end_sync(&self) {
-        self.shared.lock().syncing_round = None;
+        let mut shared = self.shared.lock();
+        shared.syncing_round = None;
+        shared.running_sync = None;
         self.changed.notify_all();
     }
 
@@ -175,6 +181,7 @@ impl Keeper {
             self.shared.lock().queue.end_upload(&state, result);
             self.changed.notify_all();
         }
+        self.end_sync();
         let mut shared = self.shared.lock();
         let has_crashed = self.task.stop_reason().is_none();
         if has_crashed && shared.queue.has_unstored() {
