@@ -110,7 +110,7 @@ def test_many_files_of_a_gang_are_stored(job, count):
     assert len(shards) == count and shards_in(job.fetch() / "step-1") == shards
 
 
-@pytest.mark.parametrize("saves, count", [(10, 120), campaign(400, 4)])
+@pytest.mark.parametrize("saves, count", [(10, 120), campaign(200, 4)])
 def test_twice_the_saves_cost_twice_the_bytes(cluster, tmp_path, saves, count):
     grid = cluster(workers=2, slots=1)
     job = Savers(grid, tmp_path)

@@ -113,8 +113,11 @@ impl Coordinator {
         if report.program == Program::Interrupted {
             self.gang.first_interrupted.get_or_insert(rank);
         }
-        self.gang.reports.insert(rank, report.clone());
-        self.draft = None;
+        let before = self.gang.reports.insert(rank, report.clone());
+        // A draft costs time for each file, and most reports have only another answer.
+        if before.is_none_or(|before| !before.has_same_folder(report)) {
+            self.draft = None;
+        }
     }
 
     /// `lost` has the ranks that have no lease any more. `now_ms` is a monotonic time.

@@ -45,6 +45,15 @@ pub struct Report {
     pub answer: Option<Answer>,
 }
 
+impl Report {
+    /// Whether they differ at most in their answers.
+    pub(super) fn has_same_folder(&self, other: &Self) -> bool {
+        let Self { start, program, seen_while_running, has_resumed, listing, answer: _ } = self;
+        (start, program, has_resumed) == (&other.start, &other.program, &other.has_resumed)
+            && (seen_while_running, listing) == (&other.seen_while_running, &other.listing)
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
     /// That of the order.
