@@ -54,7 +54,9 @@ mod tests {
     /// Returns the paused milliseconds of 100 rounds, and the longest pause.
     fn pauses(sync_ms: u64, compute_ms: u64) -> (u64, u64) {
         let mut syncs = Syncs::default();
-        let (mut total_ms, mut longest_ms, mut current_ms) = (0, 0, 0);
+        let mut total_ms = 0;
+        let mut longest_ms = 0;
+        let mut current_ms = 0;
         let round_ms = sync_ms + compute_ms;
         for now_ms in (0..100 * round_ms).step_by(100) {
             match now_ms % round_ms {
