@@ -84,7 +84,8 @@ def test_variables_signals_and_exit_statuses_are_those_of_torchrun(tmp_path, cod
 
 
 def test_the_hook_counts_steps_and_leaves_the_path_and_another_sitecustomize(tmp_path):
-    hook, other = tmp_path / "hook", tmp_path / "other"
+    hook = tmp_path / "hook"
+    other = tmp_path / "other"
     hook.mkdir()
     other.mkdir()
     (hook / "sitecustomize.py").write_text((PYTHON_FILES / "sitecustomize.py").read_text())

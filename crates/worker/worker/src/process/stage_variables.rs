@@ -122,8 +122,8 @@ impl Stage<'_> {
             ("RAFTGRID_ATTEMPT", context.attempt.to_string()),
             ("RAFTGRID_NUM_SHARDS", context.num_shards.to_string()),
             ("RAFTGRID_CONFIG", context.config_json.clone()),
-            // The digest, not the path: it is part of the platform fingerprint, which must not differ
-            // between workers.
+            // The digest, not the path: it is part of the platform fingerprint, which must not
+            // differ between workers.
             ("RAFTGRID_BUNDLE", bundle),
             ("RAFTGRID_NODE", context.node_id.clone()),
             ("RAFTGRID_DIR", self.folder.to_string_lossy().into_owned()),
