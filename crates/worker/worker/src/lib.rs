@@ -46,7 +46,6 @@ mod monitor;
 pub mod parallel;
 pub mod peers;
 pub mod process;
-mod progress;
 mod random;
 pub mod runtime;
 pub mod sandbox;
@@ -55,7 +54,6 @@ mod shared;
 pub mod states;
 pub mod table;
 pub mod update_slices;
-mod witness;
 
 pub use config::WorkerConfig;
 pub use control_plane::{ControlPlane, ControlPlaneError, Fetch, ReadSeek, control_plane_of};
