@@ -185,6 +185,12 @@ def test_a_folder_output_is_a_tar_file_or_the_files_that_match(grid, tmp_path):
     assert "out/y.pt" in shell(grid, "tar tf o.tar", "--input", f"o.tar={name}")
 
 
+def test_a_wrong_name_is_not_blamed_on_the_target_folder(grid, tmp_path):
+    for target in tmp_path, f"{tmp_path}/new/":
+        failed = grid.run("artifact", "get", "misspelled", target, check=False)
+        assert "misspelled names no folder" in failed.stderr
+
+
 def test_a_tar_folder_of_the_python_client_opens_like_a_tree(grid, tmp_path):
     data = write(tmp_path / "data", {"a/rows": b"rows"})
     with Client(endpoints=grid.endpoints()) as client:

@@ -151,6 +151,7 @@ pub fn run(context: &Context, command: Artifact) -> Result<()> {
                 Some(info) if writes_files(&info, &file, &selection) => {
                     tree::get(context, &client, &info, &selection, &file)
                 }
+                None if is_folder(&file) => Err(no_folder(&artifact)),
                 _ if selection.is_all() => get(context, &client, &artifact, &file),
                 Some(_) => {
                     Err(Failure::usage("a tar file gets all files", "a folder such as out/"))
@@ -176,12 +177,19 @@ pub fn run(context: &Context, command: Artifact) -> Result<()> {
 
 /// Whether `get` writes the files of a tree. Otherwise it writes one stream, such as a tar file.
 fn writes_files(info: &ArtifactInfo, target: &Path, selection: &Selection) -> bool {
-    let ends_with = |end: &str| target.as_os_str().as_encoded_bytes().ends_with(end.as_bytes());
-    if target.is_dir() || ends_with("/") || info.kind == SNAPSHOT_KIND {
+    if is_folder(target) || info.kind == SNAPSHOT_KIND {
         return true;
     }
-    let wants_some = !selection.is_all() && !ends_with(FOLDER_SUFFIX);
+    let wants_some = !selection.is_all() && !ends_with(target, FOLDER_SUFFIX);
     !is_special(target) && (wants_some || info.kind == FILE_KIND)
+}
+
+fn is_folder(target: &Path) -> bool {
+    target.is_dir() || ends_with(target, "/")
+}
+
+fn ends_with(path: &Path, end: &str) -> bool {
+    path.as_os_str().as_encoded_bytes().ends_with(end.as_bytes())
 }
 
 /// /dev/stdout may lead to a plain file, which must not be replaced either.
@@ -190,7 +198,7 @@ fn is_special(file: &Path) -> bool {
 }
 
 fn no_folder(artifact: &str) -> Failure {
-    let cause = format!("{artifact} names no folder, so it has no files to choose from");
+    let cause = format!("{artifact} names no folder: it is a single file, or does not exist");
     Failure::new(cause, "gridctl artifact ls")
 }
 
