@@ -21,8 +21,6 @@ mod deadlines;
 mod deadlocks;
 mod dependents;
 mod drains;
-mod gangs;
-mod gpu_health;
 mod jitter;
 mod job_retention;
 mod jobs;

@@ -344,8 +344,6 @@ pub(crate) const SECRET_OVERHEAD_BYTES: usize = 64;
 pub(crate) const PINS_BYTES_MAX: usize = 128 << 10;
 /// A node is avoided when so many tasks in a row have failed there and completed on another node.
 pub const SUSPICIOUS_FAILURES_MAX: u32 = 5;
-/// Faults of GPUs that the cluster remembers. A further one lasts only while it is reported.
-pub const GPU_FAULTS_MAX: usize = 4_096;
 /// An attempt has failed at once if a task of its job has run so many times as long elsewhere.
 pub(crate) const AT_ONCE_FACTOR: u64 = 3;
 /// How long it is avoided, in milliseconds.
@@ -381,6 +379,3 @@ pub const NEWEST_SNAPSHOT_TRIES: u32 = 2;
 pub const CHECKPOINT_NOTES_MAX: usize = 8;
 /// Outputs of a job. Beyond them, a file of another rank keeps only its task's name.
 pub const JOB_OUTPUTS_MAX: usize = 256;
-
-/// The checkpoint of an attempt that has run so long is progress, even if it has an old name.
-pub(crate) const LASTING_ATTEMPT_MS: u64 = 10 * 60 * 1_000;

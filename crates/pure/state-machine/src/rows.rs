@@ -119,12 +119,10 @@ pub enum Table {
     ChunkByDigest = 51,
     /// (holder, chunk id) → nothing.
     Hold = 52,
-    /// `keys::gpu` → the fault of that card, as text. It outlives the row of its node.
-    GpuFault = 53,
 }
 
 /// All tables, by number.
-pub const TABLES: [Table; 52] = [
+pub const TABLES: [Table; 51] = [
     Table::Meta,
     Table::Task,
     Table::TaskById,
@@ -176,7 +174,6 @@ pub const TABLES: [Table; 52] = [
     Table::LogPiece,
     Table::ChunkByDigest,
     Table::Hold,
-    Table::GpuFault,
 ];
 
 impl From<Table> for u8 {

@@ -20,13 +20,11 @@ use crate::control_plane::{ControlPlane, ControlPlaneError};
 use crate::executor::{Answer, Executor, Input, LeaseId, Output, Report, Settings};
 use crate::host::{Host, HostError, ProcessHost, WorkerDir};
 use crate::limits::{CALL_THREADS, CALL_TIMEOUT_MS, EVENTS_MAX};
-use crate::machine::gpu_health::GpuHealth;
 use crate::machine::health::Checks;
 use crate::machine::node::{Usage, describe};
 use crate::monitor::Monitor;
 use crate::random::random_u64;
 use crate::table::{TaskContext, TaskTable};
-use crate::witness::Witness;
 
 /// How a worker ended.
 #[derive(Debug)]
@@ -138,7 +136,6 @@ impl Worker {
             logger,
             usage,
             checks,
-            witness: Witness::new(config.address.clone()),
             monitor: monitor.clone(),
         };
         main.usage.now();
@@ -205,7 +202,6 @@ struct MainLoop {
     logger: Logger,
     usage: Usage,
     checks: Arc<Checks>,
-    witness: Witness,
     monitor: Arc<Monitor>,
 }
 
@@ -236,9 +232,6 @@ impl MainLoop {
             if matches!(input, Input::Drain | Input::Leave { .. }) {
                 self.checks.leave();
             }
-            if let Input::HeartbeatAnswered { answer, .. } = &input {
-                self.watch_others(answer);
-            }
             self.monitor.on_input(now, &input);
             for output in executor.step(now, input) {
                 match output {
@@ -262,14 +255,6 @@ impl MainLoop {
                 let notice = Input::Notice { is_due: has_notice };
                 postponed = Some(std::mem::replace(&mut input, notice));
             }
-        }
-    }
-
-    fn watch_others(&self, answer: &HeartbeatResponse) {
-        self.table.transfers.set_silent_replicas(answer.get_silent_replicas());
-        if let Err(error) = self.witness.watch(answer.get_neighbors()) {
-            // The lease still ends the attempt of a lost machine.
-            debug!(self.logger, "failed to open a port for probes"; "error" => %error);
         }
     }
 
@@ -361,16 +346,10 @@ impl MainLoop {
         };
         request.measurements =
             self.table.all().into_iter().filter_map(measurement).take(MEASUREMENTS_MAX).collect();
-        let activity = |attempt: Arc<TaskContext>| attempt.progress.activity.lock().clone();
-        request.activities = self.table.all().into_iter().filter_map(activity).collect();
-        let (probe_port, silent_nodes) = self.witness.report();
-        request.probe_port = probe_port.into();
-        request.silent_nodes = silent_nodes.into();
         request.set_problem(self.checks.problem(&self.logger));
         self.monitor.set_problem(request.get_problem());
         // The leader doesn't confirm that it has the new GPUs, so each heartbeat repeats them.
-        let GpuHealth { gpus, problems, .. } = self.table.gpus.health.lock().clone();
-        request.gpu_problems = problems.into();
+        let gpus = self.checks.gpus();
         if with_description || gpus.len() > self.config.gpus.len() {
             request.set_node(describe(&self.config, &gpus));
         }
@@ -537,7 +516,6 @@ fn call(order: CallOrder, control_plane: &dyn ControlPlane, logger: &Logger) -> 
             request.set_final_status(report.status);
             request.set_exit_code(report.exit_code);
             request.set_reason(report.reason);
-            request.set_own_error(report.own_error);
             request.set_result_data(report.result_data);
             request.set_infrastructure(report.node_failed);
             request.set_log_artifact(report.log_artifact);

@@ -13,11 +13,9 @@ use sha2::{Digest, Sha256};
 
 use crate::executor::LeaseId;
 use crate::holder::Holder;
-use crate::machine::gpu_pool::GpuPool;
 use crate::meter::Meter;
 use crate::parallel::SharedFile;
 use crate::peers::Shelves;
-use crate::progress::Progress;
 
 /// Properties of an attempt that never change.
 #[derive(Clone, Debug, Default)]
@@ -69,7 +67,6 @@ impl std::fmt::Debug for ServedModel {
 pub struct TaskContext {
     facts: TaskFacts,
     pub(crate) meter: Meter,
-    pub(crate) progress: Progress,
     fenced: AtomicBool,
     stop: Mutex<Option<String>>,
     result: Mutex<Option<String>>,
@@ -195,7 +192,6 @@ pub struct TaskTable {
     /// The queue of all attempts' chunks.
     pub transfers: Arc<Transfers>,
     pub shelves: Shelves,
-    pub(crate) gpus: GpuPool,
 }
 
 impl TaskTable {

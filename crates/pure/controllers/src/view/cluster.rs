@@ -5,10 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use protobuf::ProtobufEnum as _;
 use raftgrid_proto::v1::{
     ArtifactRow, ArtifactState, BlackHole, ContributionRow, Eligibility, GroupRow, JobRow,
-    KvLeaseRow, KvStateRow, MetaRow, Node, NodeRow, Phase, Queue, QueueRow, RetentionClass,
-    RoundRow, ScheduleRow, TaskRow, TaskStatus,
+    KvLeaseRow, KvStateRow, MetaRow, NodeRow, Phase, Queue, QueueRow, RetentionClass, RoundRow,
+    ScheduleRow, TaskRow, TaskStatus,
 };
-use raftgrid_state_machine::predicates::{eligible, has_room};
 use raftgrid_state_machine::{
     BUNDLE_KIND, Change, LOG_KIND, RowsError, SHARD_STATE_KIND, Table, views,
 };
@@ -168,7 +167,6 @@ impl View {
             | Table::Checkpoints
             | Table::ChunkByDigest
             | Table::Hold
-            | Table::GpuFault
             | Table::LogPiece
             | Table::ArtifactByJob
             | Table::ArtifactReference
@@ -295,9 +293,6 @@ impl View {
     /// Returns the nodes on which attempts of the task failed, the newest last, and then those that
     /// its job bars at this cluster time.
     pub(crate) fn avoided_nodes(&self, task: &TaskRow, cluster_ms: u64) -> Vec<Avoided> {
-        if task.gang.is_some() {
-            return self.avoided_by_gang(task, cluster_ms);
-        }
         let mut nodes = self.avoided.get(&task.sequence).cloned().unwrap_or_default();
         for hole in self.barred_nodes(task.job_sequence, cluster_ms) {
             nodes.retain(|node| node.node_id != hole.node_id);
@@ -308,28 +303,6 @@ impl View {
             });
         }
         nodes
-    }
-
-    /// A gang needs all its nodes unless another one is free, so it never waits for one.
-    fn avoided_by_gang(&self, member: &TaskRow, cluster_ms: u64) -> Vec<Avoided> {
-        let avoided = |hole: &BlackHole| Avoided {
-            node_id: hole.node_id.clone(),
-            times: 1,
-            is_barred: false,
-        };
-        let nodes = Vec::from_iter(self.barred_nodes(member.job_sequence, cluster_ms).map(avoided));
-        if !nodes.is_empty() && self.has_spare_node(member) { nodes } else { Vec::new() }
-    }
-
-    /// Whether a node outside of the newest placement of this member's gang has room for it.
-    pub(crate) fn has_spare_node(&self, member: &TaskRow) -> bool {
-        let task = member.get_task();
-        let members = self.tasks_of_job(member.job_sequence).map(|(_, row)| row);
-        let placed = members.filter(|row| row.get_task().lease_epoch == task.lease_epoch);
-        let used =
-            BTreeSet::from_iter(placed.filter_map(|row| Some(&row.attempts.last()?.node_id)));
-        let fits = |node: &Node| eligible(task, node).and_then(|()| has_room(task, node)).is_ok();
-        self.nodes.iter().any(|(node_id, row)| !used.contains(node_id) && fits(row.get_node()))
     }
 
     pub(crate) fn barred_nodes(

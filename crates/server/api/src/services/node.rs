@@ -37,7 +37,6 @@ pub(crate) fn register(router: Router) -> Router {
         .unary(&methods::DRAIN_NODE, drain)
         .unary(&methods::DEREGISTER, deregister)
         .unary(&methods::SET_MAINTENANCE, set_maintenance)
-        .unary(&methods::CLEAR_GPU_FAULTS, clear_gpu_faults)
 }
 
 async fn heartbeat(
@@ -55,14 +54,16 @@ async fn heartbeat(
     if response.get_leader_address().is_empty() {
         response.set_leader_address(core.ports.cluster.leader().get_address().to_owned());
     }
-    let mut members = core.ports.cluster.members().take_members().into_vec();
-    members.retain(|member| !member.client_address.is_empty());
-    let address = |member: &Member| member.client_address.clone();
     if response.get_endpoints().is_empty() {
-        response.set_endpoints(members.iter().map(address).collect());
+        let addresses = core
+            .ports
+            .cluster
+            .members()
+            .take_members()
+            .into_iter()
+            .map(|mut member| member.take_client_address());
+        response.set_endpoints(addresses.filter(|address| !address.is_empty()).collect());
     }
-    let silent = members.iter().filter(|member| !member.recently_active && !member.leader);
-    response.set_silent_replicas(silent.map(address).collect());
     Ok(response)
 }
 
@@ -97,7 +98,6 @@ async fn report_command(
     validate::final_status("final_status", request.get_final_status())?;
     validate::data_size("result_data", request.get_result_data().len(), RESULT_BYTES_MAX)?;
     validate::size("reason", request.get_reason().len(), REASON_BYTES_MAX)?;
-    validate::size("own_error", request.get_own_error().len(), REASON_BYTES_MAX)?;
     validate::optional_name("log_artifact", request.get_log_artifact())?;
     if request.get_digest().is_empty() {
         request.set_digest(report_digest(request.get_final_status(), request.get_result_data()));
@@ -116,7 +116,6 @@ async fn report_command(
         infrastructure: request.get_infrastructure(),
         log_artifact: request.take_log_artifact(),
         output_artifacts: request.take_output_artifacts(),
-        own_error: request.take_own_error(),
         kept_folder: request.take_kept_folder(),
         measurement: request.measurement.take().into(),
         ..ReportResult::default()
@@ -254,20 +253,6 @@ async fn drain(
     let node = views::get_node(&*view.rows, request.get_node_id())?
         .ok_or_else(|| not_found("node", request.get_node_id()))?;
     Ok(DrainNodeResponse { node: Some(node).into(), ..Default::default() })
-}
-
-async fn clear_gpu_faults(
-    core: Arc<Core>,
-    context: Context,
-    request: ClearGpuFaultsRequest,
-) -> Answer<ClearGpuFaultsResponse> {
-    let node_id = request.get_node_id();
-    validate::name("node_id", node_id)?;
-    let command = ClearGpuFaults { node_id: node_id.to_owned(), ..ClearGpuFaults::default() };
-    let reply = propose(&core, &context, "", Command_oneof_kind::clear_gpu_faults(command)).await?;
-    let view = read_at(&core, reply.get_position()).await?;
-    let node = views::get_node(&*view.rows, node_id)?.ok_or_else(|| not_found("node", node_id))?;
-    Ok(ClearGpuFaultsResponse { node: Some(node).into(), ..Default::default() })
 }
 
 async fn set_maintenance(

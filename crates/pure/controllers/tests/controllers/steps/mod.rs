@@ -3,7 +3,6 @@
 mod cluster;
 mod deadlines;
 mod endings;
-mod gangs;
 mod job_retention;
 mod jobs;
 mod leases;
