@@ -71,10 +71,14 @@ impl<'a> Blocked<'a> {
 
     /// Whether one of its tasks would wait even if no other job ran.
     fn lacks_a_worker(&self, view: &View) -> bool {
+        self.lacks_a_worker_among(view, &|_| true)
+    }
+
+    fn lacks_a_worker_among(&self, view: &View, is_allowed: &dyn Fn(&Node) -> bool) -> bool {
         self.one_waiting_task_per_site().any(|row| {
             let task = row.get_task();
-            let room: u64 =
-                nodes_for(view, row).map(|node| predicates::capacity_for(task, node)).sum();
+            let nodes = nodes_for(view, row).filter(|node| is_allowed(node));
+            let room: u64 = nodes.map(|node| predicates::capacity_for(task, node)).sum();
             room < self.tasks_needed_like(row)
         })
     }
@@ -101,6 +105,12 @@ impl<'a> Blocked<'a> {
         let mut wanted = other.one_waiting_task_per_site().flat_map(|row| nodes_for(view, row));
         wanted.any(|node| held.contains(node.get_node_id()))
     }
+}
+
+/// Whether the job has too few tasks for a round, and would also have with all allowed nodes.
+pub(crate) fn lacks_a_worker(view: &View, job: u64, is_allowed: &dyn Fn(&Node) -> bool) -> bool {
+    let blocked = view.jobs.get(&job).and_then(|row| Blocked::of(view, job, row));
+    blocked.is_some_and(|blocked| blocked.lacks_a_worker_among(view, is_allowed))
 }
 
 fn sites_of<'a>(tasks: &[(u64, &'a TaskRow)]) -> BTreeSet<&'a str> {

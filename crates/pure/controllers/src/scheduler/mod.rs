@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `planner` | the order in which tasks are tried, and the resulting plan |
 //! | `choice` | the node for one task |
+//! | `bars` | the nodes that a task avoids |
 //! | `reservations` | nodes reserved for a task or gang that waits |
 //! | `shapes` | groups of waiting tasks with equal requirements |
 //! | `hosts` | nodes ordered by load, and searches in that order |
@@ -18,6 +19,7 @@
 //! Crate `state-machine` defines whether a node may run a task. The same check guards the Assign
 //! command.
 
+mod bars;
 mod choice;
 mod explanation;
 mod gangs;
@@ -70,7 +72,7 @@ pub(crate) struct Scheduler {
     more: bool,
     /// Nodes whose row, load or reachability changed since the last step.
     touched: BTreeSet<String>,
-    /// By job: the barred nodes with which its waiting tasks were queued.
+    /// By job with black holes: the barred nodes with which its waiting tasks were queued.
     barred: BTreeMap<u64, BTreeSet<String>>,
     /// Cluster time of the last step.
     cluster_ms: u64,
@@ -149,7 +151,7 @@ impl Scheduler {
     }
 
     fn enqueue(&mut self, view: &View, row: &TaskRow) {
-        self.planner.add(row, &view.avoided_nodes(row, self.cluster_ms));
+        self.planner.add(row, &bars::avoided_nodes(view, row, self.cluster_ms));
     }
 
     pub(crate) fn on_node(&mut self, node_id: &str) {
@@ -174,14 +176,14 @@ impl Scheduler {
 
     /// Queues the waiting tasks of a job again if it bars other nodes now.
     fn update_barred(&mut self, view: &View, job: u64) {
-        let nodes: BTreeSet<String> =
-            view.barred_nodes(job, self.cluster_ms).map(|hole| hole.node_id.clone()).collect();
+        let holes = bars::barred_nodes(view, job, self.cluster_ms);
+        let nodes = BTreeSet::from_iter(holes.iter().map(|hole| hole.node_id.clone()));
         if self.barred.remove(&job).unwrap_or_default() != nodes {
             for (task, _) in view.tasks_of_job(job).filter(|(_, row)| is_waiting(row)) {
                 self.on_task(view, task);
             }
         }
-        if !nodes.is_empty() {
+        if !bars::black_holes(view, job, self.cluster_ms).is_empty() {
             self.barred.insert(job, nodes);
         }
     }
@@ -358,7 +360,7 @@ impl Scheduler {
         if row.get_task().status != TaskStatus::PENDING || !is_waiting {
             return None;
         }
-        let avoided = &context.view.avoided_nodes(row, context.cluster_ms());
+        let avoided = &bars::avoided_nodes(context.view, row, context.cluster_ms());
         let is_reachable = |node_id: &str| liveness.is_reachable(context, node_id);
         let mut answer = self.planner.explain(row, avoided, &is_reachable);
         if !jobs::wants_tasks(context.view, row) {

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protobuf::ProtobufEnum as _;
 use raftgrid_proto::v1::{
-    ArtifactRow, ArtifactState, BlackHole, ContributionRow, Eligibility, GroupRow, JobRow,
-    KvLeaseRow, KvStateRow, MetaRow, NodeRow, Phase, Queue, QueueRow, RetentionClass, RoundRow,
-    ScheduleRow, TaskRow, TaskStatus,
+    ArtifactRow, ArtifactState, ContributionRow, Eligibility, GroupRow, JobRow, KvLeaseRow,
+    KvStateRow, MetaRow, NodeRow, Phase, Queue, QueueRow, RetentionClass, RoundRow, ScheduleRow,
+    TaskRow, TaskStatus,
 };
 use raftgrid_state_machine::{
     BUNDLE_KIND, Change, LOG_KIND, RowsError, SHARD_STATE_KIND, Table, views,
@@ -290,28 +290,9 @@ impl View {
         nodes.drain(..excess);
     }
 
-    /// Returns the nodes on which attempts of the task failed, the newest last, and then those that
-    /// its job bars at this cluster time.
-    pub(crate) fn avoided_nodes(&self, task: &TaskRow, cluster_ms: u64) -> Vec<Avoided> {
-        let mut nodes = self.avoided.get(&task.sequence).cloned().unwrap_or_default();
-        for hole in self.barred_nodes(task.job_sequence, cluster_ms) {
-            nodes.retain(|node| node.node_id != hole.node_id);
-            nodes.push(Avoided {
-                node_id: hole.node_id.clone(),
-                times: hole.failures,
-                is_barred: true,
-            });
-        }
-        nodes
-    }
-
-    pub(crate) fn barred_nodes(
-        &self,
-        job: u64,
-        cluster_ms: u64,
-    ) -> impl Iterator<Item = &BlackHole> {
-        let holes = self.jobs.get(&job).into_iter().flat_map(|job| &job.row.black_holes);
-        holes.filter(move |hole| cluster_ms < hole.barred_until_ms)
+    /// Returns the nodes on which attempts of the task failed, the newest last.
+    pub(crate) fn failed_nodes(&self, task: u64) -> &[Avoided] {
+        self.avoided.get(&task).map_or(&[], Vec::as_slice)
     }
 
     fn forget_task(&mut self, sequence: u64) {

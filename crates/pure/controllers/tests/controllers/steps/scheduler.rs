@@ -3,7 +3,7 @@
 use raftgrid_controllers::limits::HOLD_AFTER_MS;
 use raftgrid_controllers::{Action, Heartbeat, Input};
 use raftgrid_proto::v1::{
-    Command_oneof_kind as Kind, CommandReply, NodeStatus, Outcome, Phase, TaskStatus,
+    BlackHole, Command_oneof_kind as Kind, CommandReply, NodeStatus, Outcome, Phase, TaskStatus,
 };
 use raftgrid_state_machine::Table;
 
@@ -324,4 +324,30 @@ fn a_bound_node_is_passed_over_for_the_tasks_of_other_groups() {
         panic!("one task is assigned")
     };
     assert_eq!(assign.assignments[0].task_id, "task-2");
+}
+
+#[test]
+fn a_job_that_needs_all_its_trainers_bars_a_node_only_while_it_fits_on_the_others() {
+    let mut world = World::settled();
+    let fill = |world: &mut World, slots: u32| {
+        let mut row = node_row("full", NodeStatus::HEALTHY);
+        row.mut_node().mut_capacity().slots = slots;
+        row.mut_node().mut_allocated().slots = slots;
+        world.put(Table::Node, b"full".to_vec(), &row);
+    };
+    ["full", "barred"].into_iter().for_each(|node_id| world.live_node(node_id));
+    fill(&mut world, 3);
+    let mut job = train_job(0.0);
+    job.mut_job().pins_shards = true;
+    let hole = BlackHole { node_id: "barred".into(), failures: 5, ..BlackHole::default() };
+    job.black_holes.push(BlackHole { barred_until_ms: u64::MAX, ..hole });
+    world.job(&job);
+    (0..2).for_each(|trainer| world.task(trainer_row(trainer, "full")));
+    let mut last = pending(13);
+    last.job_sequence = 1;
+    last.mut_task().task_id = trainer_id(2);
+    world.task(last);
+    assert_eq!(placed(&world.step(Vec::new())), [], "the third slot will become free");
+    fill(&mut world, 2);
+    assert_eq!(placed(&world.step(Vec::new())), [(trainer_id(2), "barred".to_owned())]);
 }
