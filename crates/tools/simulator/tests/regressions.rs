@@ -361,13 +361,19 @@ fn run(case: &TestCase, seed: u64) -> Report {
     run_plan(Options { seed, nodes: case.nodes, tasks: 0, sink: None }, plan)
 }
 
+/// With `RAFTGRID_MUTANT=NAME`, the tests run only the case of that bug.
+fn is_chosen(mutant: &str) -> bool {
+    std::env::var("RAFTGRID_MUTANT").ok().is_none_or(|name| name == mutant)
+}
+
 /// All cases take minutes, so three tests share them.
 #[cfg(not(feature = "mutants"))]
 mod cases_hold_without_planted_bugs {
-    use super::{CASES, SEEDS, common, run};
+    use super::{CASES, SEEDS, common, is_chosen, run};
 
     fn check_every_third_case_from(first: usize) {
-        for case in CASES.iter().skip(first).step_by(3) {
+        let cases = CASES.iter().skip(first).step_by(3);
+        for case in cases.filter(|case| is_chosen(case.mutant)) {
             for seed in common::seeds(SEEDS) {
                 let report = run(case, seed);
                 let what =
@@ -394,7 +400,7 @@ mod cases_hold_without_planted_bugs {
     }
 }
 
-/// Plants one known bug after another. With `RAFTGRID_MUTANT=NAME`, it plants only that one.
+/// Plants one known bug after another.
 #[cfg(feature = "mutants")]
 mod planted_bugs {
     use std::ops::Range;
@@ -403,7 +409,7 @@ mod planted_bugs {
     use raftgrid_simulator::mutants::MUTANTS;
     use raftgrid_simulator::{Many, Report, run_many};
 
-    use super::{CASES, SEEDS, common, run};
+    use super::{CASES, SEEDS, common, is_chosen, run};
 
     /// Random plans that may run for a bug without a case. Give a case to one that needs hundreds.
     const RANDOM_PLANS_MAX: u64 = 3_000;
@@ -432,10 +438,9 @@ mod planted_bugs {
 
     #[test]
     fn each_is_found() {
-        let only = std::env::var("RAFTGRID_MUTANT").ok();
         let mut mutants = MUTANTS.to_vec();
-        mutants.retain(|mutant| only.as_ref().is_none_or(|name| name == mutant.name));
-        assert!(!mutants.is_empty(), "no mutant has the name {only:?}");
+        mutants.retain(|mutant| is_chosen(mutant.name));
+        assert!(!mutants.is_empty(), "RAFTGRID_MUTANT names no mutant");
         let mut missed = Vec::new();
         for mutant in mutants {
             let started = Instant::now();
