@@ -3,7 +3,7 @@
 use crate::common::*;
 use raftgrid_proto::limits::REPLAYED_ROUNDS_MAX;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::views;
+use raftgrid_state_machine::{Change, Table, keys, views};
 
 const JOB: &str = "digits";
 
@@ -33,13 +33,18 @@ impl Training {
     }
 
     fn send(&mut self, round: u64, state: u64, replayed_rounds: u32) -> Outcome {
+        self.send_as((0, self.epoch), round, state, replayed_rounds)
+    }
+
+    fn send_as(&mut self, sender: (u32, u64), round: u64, state: u64, replayed: u32) -> Outcome {
+        let (number, epoch) = sender;
         let text = format!("g{round}");
         let artifact = self.world.begin(JOB, "gradient", &text);
-        let kind = gradient(JOB, round, 0, &trainer(JOB, 0), self.epoch, artifact, &text);
+        let kind = gradient(JOB, round, 0, &trainer(JOB, number), epoch, artifact, &text);
         let Kind::commit_gradient(mut commit) = kind else { unreachable!() };
         let description = commit.mut_description();
         description.shard_state_artifact = state.to_string();
-        description.replayed_rounds = replayed_rounds;
+        description.replayed_rounds = replayed;
         self.world.run(Kind::commit_gradient(commit)).outcome
     }
 
@@ -133,4 +138,27 @@ fn a_state_that_is_stored_rounds_later_is_inherited_and_stays() {
     assert_eq!((state.artifact, state.age), (late.to_string().as_str(), 7));
     assert_eq!([old, late].map(|state| training.is_kept(state)), [false, true]);
     training.world.check();
+}
+
+#[test]
+fn a_gradient_counts_although_a_faulty_trainer_has_replaced_its_state() {
+    let mut training = Training::new();
+    training.world.raise_version();
+    let [first, replaced, suspect] = ["first", "replaced", "suspect"].map(|it| training.store(it));
+    (0..3).for_each(|round| training.whole_round(round, first, round as u32));
+    assert_eq!(training.send(1, replaced, 0), Outcome::DUPLICATE);
+    assert_eq!(training.send(2, suspect, 0), Outcome::DUPLICATE);
+    assert!(!training.is_kept(replaced));
+
+    let world = &mut training.world;
+    let mut job = views::job_row(&world.rows, JOB).expect("memory").expect("the job exists");
+    job.mut_job().faulty_nodes.push(world.task(&trainer(JOB, 0)).assigned_node_id);
+    let value = protobuf::Message::write_to_bytes(&job).ok();
+    world.rows.write(&[Change { table: Table::Job, key: keys::number(job.sequence), value }]);
+    world.unchecked = true;
+
+    assert_eq!(training.send_as((1, training.other_epoch), 3, replaced, 2), Outcome::OK);
+    let ledger = views::contributions(&training.world.rows, JOB, 3).expect("memory");
+    let state = ledger[0].newest_state();
+    assert_eq!((state.artifact, state.age), (first.to_string().as_str(), 3));
 }

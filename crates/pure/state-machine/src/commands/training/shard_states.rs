@@ -21,6 +21,7 @@ use crate::reply::{invalid, precondition};
 use crate::rows::Table;
 use crate::tables::{ArtifactReferences, ArtifactTable, Reference};
 use crate::text_limits::parse_number;
+use crate::versions::TREES;
 use crate::{keys, read, views};
 
 fn named(row: &ContributionRow) -> [&str; 3] {
@@ -48,12 +49,15 @@ pub(super) fn inherit(
     }
     let previous =
         views::previous_contribution(&machine.rows, job_row, command.round, command.shard)?;
-    let stored = previous.newest_state();
-    let age = u64::from(stored.age) + command.round - previous.round;
     // The last state of a trainer that was found faulty may come from its wrong model.
     let is_suspect = previous.epoch != command.epoch
         && job_row.get_job().faulty_nodes.contains(&previous.node_id);
-    if !previous.digest.is_empty() && !is_suspect && age < description.replayed_rounds.into() {
+    // That state may also have replaced the one from which this gradient's step began.
+    let goes_back = is_suspect && is_deleted(machine, &description.shard_state_artifact)?;
+    let stored = if goes_back { previous.first_state() } else { previous.newest_state() };
+    let age = u64::from(stored.age) + command.round - previous.round;
+    let is_newer = !is_suspect && age < description.replayed_rounds.into();
+    if !previous.digest.is_empty() && (is_newer || goes_back) {
         stored.artifact.clone_into(&mut description.shard_state_artifact);
         description.replayed_rounds = age as u32;
     }
@@ -65,6 +69,15 @@ pub(super) fn inherit(
             stored.is_outdated && artifact == stored.artifact
         };
     Ok(description)
+}
+
+/// Returns false during an upgrade, because older replicas refuse a gradient with a deleted state.
+fn is_deleted(machine: &Machine<'_>, state: &str) -> Result<bool, Fault> {
+    let Some(id) = parse_number(state).filter(|_| machine.has_version(TREES)) else {
+        return Ok(false);
+    };
+    let row = read::artifact(&machine.rows, id)?;
+    Ok(row.is_none_or(|row| row.state != ArtifactState::ARTIFACT_COMMITTED))
 }
 
 /// Returns how many rounds a new trainer may have to repeat, once the open round is committed with
