@@ -5,17 +5,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::FutureExt;
+use futures::channel::oneshot;
 use futures::executor::block_on;
-use futures::future::{Either, select};
+use futures::future::{Either, Shared, select};
 use parking_lot::{Mutex, MutexGuard};
 use protobuf::Message;
 use raftgrid_proto::v1::{SessionAnswer, SessionCall};
-use raftgrid_rpc::answer::{ask, ask_now};
+use raftgrid_rpc::answer::ask;
 use raftgrid_rpc::channel::{api_channel, bulk_api_channel, is_loopback, quiet_api_channel};
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Environment, MetadataBuilder};
 use raftgrid_rpc::methods::Rpc;
 use raftgrid_rpc::tls::Trust;
 use raftgrid_rpc::token::{METADATA_KEY, Token};
+use raftgrid_rpc::wait::within;
 use uuid::Uuid;
 
 use crate::batcher::Batcher;
@@ -47,6 +50,8 @@ pub struct Client {
     pub(crate) batchers: Arc<Batchers>,
 }
 
+type End = Shared<oneshot::Receiver<()>>;
+
 struct Inner {
     config: ClientConfig,
     env: Arc<Environment>,
@@ -57,6 +62,8 @@ struct Inner {
     stubs: Mutex<BTreeMap<String, Stub>>,
     /// Connections for uploads and downloads, by endpoint.
     bulk_stubs: Mutex<BTreeMap<String, Stub>>,
+    /// By endpoint. Dropping the sender ends the small calls that wait for it.
+    ends: Mutex<BTreeMap<String, (oneshot::Sender<()>, End)>>,
     /// The longest wait for a chunk of the last transfer.
     longest_chunk: Mutex<Duration>,
 }
@@ -82,6 +89,7 @@ impl Client {
             endpoints: Mutex::new(endpoints),
             stubs: Mutex::new(BTreeMap::new()),
             bulk_stubs: Mutex::new(BTreeMap::new()),
+            ends: Mutex::default(),
             longest_chunk: Mutex::default(),
         };
         Ok(Self { inner: Arc::new(inner), token, batchers: Arc::default() })
@@ -207,9 +215,44 @@ impl Client {
         request: &Req,
         timeout: Duration,
     ) -> Result<Resp, ClientError> {
+        self.call_until(endpoint, rpc, request, timeout, self.end_of(endpoint))
+    }
+
+    /// Ends the small calls that wait for a replica that has probably failed, so that they try
+    /// another one. They fail with `Unavailable`.
+    pub fn abandon(&self, endpoint: &str) {
+        self.inner.endpoints.lock().remove_reader(endpoint);
+        self.inner.ends.lock().remove(endpoint);
+    }
+
+    fn end_of(&self, endpoint: &str) -> End {
+        let mut ends = self.inner.ends.lock();
+        if let Some((_, end)) = ends.get(endpoint) {
+            return end.clone();
+        }
+        let (sender, end) = oneshot::channel();
+        ends.entry(endpoint.to_owned()).or_insert((sender, end.shared())).1.clone()
+    }
+
+    /// Like `call_on`. While it waits, `pause` says how long to go on, or `None` to end the call.
+    pub fn call_while<Req: Message, Resp: Message + Unpin>(
+        &self,
+        endpoint: &str,
+        rpc: &Rpc<Req, Resp>,
+        request: &Req,
+        timeout: Duration,
+        mut pause: impl FnMut() -> Option<Duration>,
+    ) -> Result<Resp, ClientError> {
+        let failed = |error| ClientError::from_rpc(endpoint, error);
         let option = self.call_option(endpoint, timeout);
-        ask_now(&self.stub(endpoint), &rpc.method, request, option)
-            .map_err(|error| ClientError::from_rpc(endpoint, error))
+        let mut call =
+            Box::pin(ask(&self.stub(endpoint), &rpc.method, request, option).map_err(failed)?);
+        while let Some(time) = pause() {
+            if let Some(answer) = within(time, &mut call) {
+                return answer.map_err(failed);
+            }
+        }
+        Err(ended(endpoint))
     }
 
     /// Like `call_on`. Cancels the call when `end` completes, and then fails with `Unavailable`.
@@ -226,9 +269,7 @@ impl Client {
             ask(&self.stub(endpoint), &rpc.method, request, self.call_option(endpoint, timeout));
         match block_on(select(Box::pin(call.map_err(failed)?), end)) {
             Either::Left((answer, _)) => answer.map_err(failed),
-            Either::Right(_) => {
-                Err(ClientError::unavailable(endpoint, "the caller has ended the call".to_owned()))
-            }
+            Either::Right(_) => Err(ended(endpoint)),
         }
     }
 
@@ -299,7 +340,7 @@ impl Client {
 
     /// After a failure at `endpoint`, prefers the leader that the error names, or else the next
     /// endpoint.
-    pub(crate) fn note_failure(&self, endpoint: &str, error: &ClientError) {
+    pub fn note_failure(&self, endpoint: &str, error: &ClientError) {
         // A rate limit says nothing against the endpoint.
         if !error.retryable() || matches!(error, ClientError::RateLimited { .. }) {
             return;
@@ -366,6 +407,10 @@ impl Client {
     pub(crate) fn forget_bulk_stub(&self, endpoint: &str) {
         self.inner.bulk_stubs.lock().remove(endpoint);
     }
+}
+
+fn ended(endpoint: &str) -> ClientError {
+    ClientError::unavailable(endpoint, "the caller has ended the call".to_owned())
 }
 
 /// Collects the rows of all pages. `page` fetches the page for a token, and `take` returns its rows

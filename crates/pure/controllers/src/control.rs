@@ -16,7 +16,7 @@
 //! `Control` does no I/O, reads no clock, draws no random numbers and iterates maps only in a
 //! defined order. The same calls therefore always return the same actions.
 
-use raftgrid_proto::v1::TaskStatus;
+use raftgrid_proto::v1::{Node, TaskStatus};
 use raftgrid_state_machine::{Change, Rows, RowsError, Table};
 
 use crate::archives::Archives;
@@ -28,6 +28,7 @@ use crate::deadlines;
 use crate::deadlocks::Deadlocks;
 use crate::dependents;
 use crate::drains;
+use crate::gangs::Gangs;
 use crate::jitter::Jitter;
 use crate::job_retention::JobRetention;
 use crate::kv_history;
@@ -41,7 +42,7 @@ use crate::schedules::Schedules;
 use crate::shards::Shards;
 use crate::step_context::StepContext;
 use crate::time_limits::TimeLimits;
-use crate::types::{Action, Explanation, Input, Millis, Outage};
+use crate::types::{Action, Explanation, HeartbeatAnswer, Input, Millis, Outage};
 use crate::view::{Touched, View, number};
 use crate::{arrays, jobs};
 
@@ -66,6 +67,7 @@ pub struct Control {
 struct Controllers {
     liveness: Liveness,
     leases: Leases,
+    gangs: Gangs,
     scheduler: Scheduler,
     time_limits: TimeLimits,
     shards: Shards,
@@ -86,6 +88,7 @@ impl Control {
             controllers: Controllers {
                 liveness: Liveness::new(now + config.election_grace_ms),
                 leases: Leases::default(),
+                gangs: Gangs::default(),
                 scheduler: Scheduler::default(),
                 time_limits: TimeLimits::default(),
                 shards: Shards::default(),
@@ -195,6 +198,7 @@ impl Control {
             }
             Touched::Node(node_id) => {
                 controllers.liveness.on_node(&self.config, &self.view, &node_id);
+                controllers.gangs.on_node(&self.view, &node_id);
                 controllers.scheduler.on_node(&node_id);
                 self.outbox.touch(&Subject::Node(node_id));
             }
@@ -275,6 +279,9 @@ impl Controllers {
     ) {
         match input {
             Input::Heartbeat { ticket, heartbeat } => {
+                if self.liveness.is_registered(context.view, &heartbeat) {
+                    self.gangs.hear(context, &heartbeat);
+                }
                 if !self.liveness.on_heartbeat(context, ticket, heartbeat) {
                     actions.push(Action::AnswerHeartbeat { ticket, answer: None });
                 }
@@ -339,8 +346,16 @@ impl Controllers {
         actions: &mut Vec<Action>,
         loaded: bool,
     ) -> Option<Millis> {
-        let is_awaited = |node: &_| self.scheduler.has_gang_for(node);
-        self.liveness.answer_heartbeats(context, &mut self.leases, &is_awaited, outbox, actions);
+        let instruct = |node: &Node, is_idle: bool, answer: &mut HeartbeatAnswer| {
+            answer.is_awaited = is_idle && self.scheduler.has_gang_for(node);
+            self.gangs.instruct(context, &node.node_id, answer);
+        };
+        self.liveness.answer_heartbeats(context, &mut self.leases, &instruct, outbox, actions);
+        let (losses, gangs_wake) = self.gangs.step(context, outbox);
+        for loss in losses {
+            self.liveness.note_loss(&loss.node_id);
+            self.leases.end_early(context.now, loss.task, loss.reason);
+        }
         self.scheduler.on_liveness_changed(std::mem::take(&mut self.liveness.changed_nodes));
         let liveness = &self.liveness;
         self.leases.step(
@@ -373,6 +388,7 @@ impl Controllers {
         self.kv_leases.step(context.now, outbox);
         kv_history::step(context, outbox);
         let wakes = [
+            gangs_wake,
             drains_wake,
             deadlines_wake,
             shards_wake,

@@ -42,6 +42,8 @@ pub(crate) struct Leases {
     started: BTreeSet<u64>,
     /// Leases for which ExpireLease is in flight or will be retried.
     expiring: BTreeSet<u64>,
+    /// Why these leases end in this step, before their deadlines.
+    early: BTreeMap<u64, String>,
     /// When the next step is due at the latest, while there are leases.
     next_step: Option<Millis>,
 }
@@ -83,6 +85,14 @@ impl Leases {
         }
         for task in std::mem::take(&mut self.started) {
             self.extend_until(task, now + ttl);
+        }
+    }
+
+    /// Ends the lease of a task whose machine is lost. The task starts again without a delay.
+    pub(crate) fn end_early(&mut self, now: Millis, task: u64, reason: String) {
+        if !self.expiring.contains(&task) {
+            self.deadlines.set(task, now);
+            self.early.insert(task, reason);
         }
     }
 
@@ -169,6 +179,7 @@ impl Leases {
     ) {
         let now = context.now;
         for task in self.deadlines.pop_due(now) {
+            let early = self.early.remove(&task);
             let Some(row) = context.view.tasks.get(&task) else { continue };
             // Retry until the row shows that the lease is closed.
             self.deadlines.set(task, now + RETRY_PAUSE_MS);
@@ -185,8 +196,11 @@ impl Leases {
                 task_id: row.get_task().task_id.clone(),
                 epoch: row.open_epoch,
                 give_up: failure.is_some(),
-                reason: failure.unwrap_or_else(expiry),
-                backoff_ms: jitter.backoff(context.config, row.infrastructure_failures),
+                backoff_ms: match early {
+                    Some(_) => 0,
+                    None => jitter.backoff(context.config, row.infrastructure_failures),
+                },
+                reason: failure.or(early).unwrap_or_else(expiry),
                 ..ExpireLease::default()
             };
             let expire = Command_oneof_kind::expire_lease(expire);

@@ -21,6 +21,7 @@ mod deadlines;
 mod deadlocks;
 mod dependents;
 mod drains;
+mod gangs;
 mod jitter;
 mod job_retention;
 mod jobs;

@@ -178,3 +178,22 @@ pub const STOP_GRACE_MS_MAX: u64 = 60 * 60 * 1_000;
 pub const DEADLOCK_WAIT_LEASES: u64 = 3;
 /// How far the estimate of cluster time may be ahead of a row that has just arrived.
 pub const CLOCK_AHEAD_MS_MAX: u64 = 500;
+
+/// Members of gangs with neighbors send so many heartbeats in the time of a usual one.
+pub(crate) const GANG_HEARTBEATS: u64 = 4;
+/// The shortest time between two of them.
+pub(crate) const GANG_HEARTBEAT_MS_MIN: u64 = 250;
+/// How often a worker with a late heartbeat asks for a new leader, for each so many nodes.
+pub(crate) const LEADER_CHECK_MS: u64 = 100;
+pub(crate) const LEADER_CHECK_NODES: usize = 64;
+/// How often the gangs are checked for hangs. An older activity of a member proves nothing.
+pub(crate) const HANG_CHECK_MS: u64 = 1_000;
+pub(crate) const ACTIVITY_VALID_MS: u64 = 10_000;
+/// An idle gang restarts after at least this time.
+pub(crate) const HANG_RESTART_MS: u64 = 60_000;
+/// It may be idle for so many times as long as before.
+pub(crate) const HANG_IDLE_FACTOR: u64 = 2;
+/// A gang that spins may do so for so many times its longest pause.
+pub(crate) const HANG_PAUSE_FACTOR: u64 = 10;
+/// The first restart multiplies the limits by this, and each further one doubles them.
+pub(crate) const HANG_RESTART_FACTOR: u64 = 10;

@@ -20,14 +20,18 @@ use crate::config::Config;
 use crate::leases::Leases;
 use crate::limits::{
     BURSTING_INTERVAL_MS_MIN, GONE_AFTER_MS, HEARTBEAT_BURST_MS, IDLE_HEARTBEAT_MS_PER_NODE,
-    LOAD_REPORT_BYTES_MAX, LOAD_REPORT_EVERY_MS, LOAD_REPORT_IDLE_MS, LOAD_STEP,
-    LOADS_PER_REPORT_MAX, NODES_MAX, PENDING_HEARTBEATS_MAX, RETRY_PAUSE_MS, SMALL_FLEET,
+    LEADER_CHECK_MS, LEADER_CHECK_NODES, LOAD_REPORT_BYTES_MAX, LOAD_REPORT_EVERY_MS,
+    LOAD_REPORT_IDLE_MS, LOAD_STEP, LOADS_PER_REPORT_MAX, NODES_MAX, PENDING_HEARTBEATS_MAX,
+    RETRY_PAUSE_MS, SMALL_FLEET,
 };
 use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
 use crate::timers::Timers;
 use crate::types::{Action, Heartbeat, HeartbeatAnswer, Millis, Refusal};
 use crate::view::View;
+
+/// Adds what other controllers tell a node. It gets the node, and whether that is idle.
+pub(crate) type Instruct<'a> = &'a dyn Fn(&Node, bool, &mut HeartbeatAnswer);
 
 /// What this leader learned from a node's heartbeats.
 #[derive(Clone, Debug)]
@@ -112,6 +116,13 @@ impl Liveness {
         self.to_check.insert(node_id.to_owned());
     }
 
+    /// Lets a node count as unreachable until its next heartbeat.
+    pub(crate) fn note_loss(&mut self, node_id: &str) {
+        if self.contacts.get_mut(node_id).is_some_and(|it| std::mem::take(&mut it.heard)) {
+            self.changed_nodes.insert(node_id.to_owned());
+        }
+    }
+
     /// Returns whether this leader recently received a heartbeat from the node.
     pub(crate) fn is_reachable(&self, context: &StepContext<'_>, node_id: &str) -> bool {
         self.contacts.get(node_id).is_some_and(|contact| contact.is_reachable(context))
@@ -150,6 +161,11 @@ impl Liveness {
             .map(|(id, contact)| (id.as_str(), contact.heard_unix_s))
     }
 
+    /// Whether the heartbeat is from the process that the node's row names.
+    pub(crate) fn is_registered(&self, view: &View, heartbeat: &Heartbeat) -> bool {
+        matches!(self.registration(view, heartbeat), Registration::Known)
+    }
+
     /// Stores a heartbeat until it can be answered. Returns `false` if the queue is full.
     pub(crate) fn on_heartbeat(
         &mut self,
@@ -160,7 +176,7 @@ impl Liveness {
         if self.pending.len() >= PENDING_HEARTBEATS_MAX {
             return false;
         }
-        if matches!(self.registration(context.view, &heartbeat), Registration::Known) {
+        if self.is_registered(context.view, &heartbeat) {
             self.record(context, context.now, &heartbeat);
         }
         self.pending.insert(ticket, Pending { heartbeat, arrived: context.now });
@@ -196,7 +212,7 @@ impl Liveness {
         &mut self,
         context: &StepContext<'_>,
         leases: &mut Leases,
-        is_awaited: &dyn Fn(&Node) -> bool,
+        instruct: Instruct<'_>,
         outbox: &mut Outbox,
         actions: &mut Vec<Action>,
     ) {
@@ -206,7 +222,7 @@ impl Liveness {
             let confirmed = ticket <= self.confirmed;
             let answer = match self.registration(context.view, &pending.heartbeat) {
                 Registration::Known if confirmed => {
-                    Some(self.answer(context, leases, is_awaited, outbox, &pending))
+                    Some(self.answer(context, leases, instruct, outbox, &pending))
                 }
                 Registration::Stale if confirmed => Some(revoke_all(context, &pending.heartbeat)),
                 Registration::Overtaken if confirmed => Some(refuse(Refusal::Overtaken)),
@@ -288,7 +304,7 @@ impl Liveness {
         &mut self,
         context: &StepContext<'_>,
         leases: &mut Leases,
-        is_awaited: &dyn Fn(&Node) -> bool,
+        instruct: Instruct<'_>,
         outbox: &mut Outbox,
         pending: &Pending,
     ) -> HeartbeatAnswer {
@@ -310,9 +326,10 @@ impl Liveness {
             contact.interval = interval;
         }
         let mut answer = base_answer(context, node_id, interval);
-        let row = context.view.nodes.get(node_id);
-        answer.is_awaited = idle && row.is_some_and(|row| is_awaited(row.get_node()));
         leases.renew(context, outbox, &pending.heartbeat, pending.arrived, &mut answer);
+        if let Some(row) = context.view.nodes.get(node_id) {
+            instruct(row.get_node(), idle, &mut answer);
+        }
         answer
     }
 
@@ -561,7 +578,9 @@ fn revoke_all(context: &StepContext<'_>, heartbeat: &Heartbeat) -> HeartbeatAnsw
 }
 
 fn base_answer(context: &StepContext<'_>, node_id: &str, interval: Millis) -> HeartbeatAnswer {
+    let shares = context.view.nodes.len().div_ceil(LEADER_CHECK_NODES).max(1) as u64;
     HeartbeatAnswer {
+        leader_check_ms: u32::try_from(shares * LEADER_CHECK_MS).unwrap_or(u32::MAX),
         incarnation: context.view.nodes.get(node_id).map_or(0, |row| row.get_node().incarnation),
         next_heartbeat_ms: u32::try_from(interval).unwrap_or(u32::MAX),
         lease_ttl_ms: u32::try_from(context.config.lease_ttl_ms).unwrap_or(u32::MAX),

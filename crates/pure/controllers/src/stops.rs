@@ -3,6 +3,7 @@
 //! The worker normally ends the stop with its report. When the stop is overdue, the leader no
 //! longer renews the lease, and its expiry ends the stop. The leader must not close the lease any
 //! earlier: the worker trusts each renewal, so the process could run beside the next attempt.
+//! `gangs` has the one exception.
 
 use raftgrid_proto::limits::STORING_MS_MAX;
 use raftgrid_proto::v1::{Phase, TaskRow};

@@ -1,6 +1,6 @@
 //! The inputs and actions of a step, and the settings of the leader's controllers.
 
-use raftgrid_proto::v1::{Command, CommandReply, CommitModel};
+use raftgrid_proto::v1::{Activity, Command, CommandReply, CommitModel, Neighbor};
 use raftgrid_state_machine::OverQuota;
 
 /// Milliseconds on the leader's monotonic clock. Only differences are meaningful.
@@ -38,11 +38,17 @@ pub struct Heartbeat {
     pub problem: String,
     /// The node's description, for its registration. `None`: only the id is known.
     pub node: Option<raftgrid_proto::v1::Node>,
+    /// Where its neighbors probe it, or 0.
+    pub probe_port: u16,
+    /// Its neighbors that answer no probe.
+    pub silent_nodes: Vec<String>,
+    /// Of its running members of gangs.
+    pub activities: Vec<Activity>,
 }
 
 /// The answer to a heartbeat. The leader sends it only after a read index that began after the
 /// heartbeat arrived.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct HeartbeatAnswer {
     pub incarnation: u64,
     /// Delay until the next heartbeat.
@@ -52,6 +58,12 @@ pub struct HeartbeatAnswer {
     pub revoked: Vec<(String, u64)>,
     /// Tasks being cancelled. The worker must stop them gracefully and report.
     pub stopping: Vec<(String, u64)>,
+    /// Those of `stopping` whose processes can save nothing any more.
+    pub aborting: Vec<(String, u64)>,
+    /// The nodes that the worker must probe.
+    pub neighbors: Vec<Neighbor>,
+    /// How often the worker may ask for a new leader while a heartbeat is late.
+    pub leader_check_ms: u32,
     /// Leases that this leader cannot renew now. The worker keeps the attempts and asks again.
     pub not_renewed: Vec<(String, u64)>,
     /// A waiting gang could use this idle node, so the worker should stay.

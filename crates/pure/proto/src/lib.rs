@@ -10,6 +10,7 @@ pub mod erasure_code;
 pub mod exit_code;
 pub mod goodput;
 pub mod groups;
+mod hosts;
 pub mod inputs;
 mod job_phases;
 pub mod limits;

@@ -166,3 +166,18 @@ pub const EXECUTOR_EXCEPTIONS_MAX: usize = 8;
 pub const DAG_TASKS_MAX: usize = 1_024;
 /// Jobs and tasks about which a worker asks in one call of FindOwners.
 pub const FILE_OWNERS_PER_CALL_MAX: usize = 256;
+
+/// A machine that is silent for less time never counts as lost, in milliseconds.
+pub const SILENCE_MS_MIN: u64 = 1_000;
+/// Neighbors that one worker probes.
+pub const NEIGHBORS_MAX: usize = 16;
+/// An idle gang is reported after this time, in milliseconds.
+pub const HANG_IDLE_MS: u64 = 30_000;
+/// A gang that only spins is reported after at least this time, in milliseconds.
+pub const HANG_STUCK_MS: u64 = 600_000;
+/// Bytes of the frames of one rank.
+pub const RANK_STACK_BYTES_MAX: usize = 2_048;
+/// Different stacks that one member reports.
+pub const RANK_STACKS_MAX: usize = 8;
+/// Bytes of the stacks of a whole gang.
+pub const HANG_STACKS_BYTES_MAX: usize = 16_384;

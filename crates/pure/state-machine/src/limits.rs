@@ -379,3 +379,6 @@ pub const NEWEST_SNAPSHOT_TRIES: u32 = 2;
 pub const CHECKPOINT_NOTES_MAX: usize = 8;
 /// Outputs of a job. Beyond them, a file of another rank keeps only its task's name.
 pub const JOB_OUTPUTS_MAX: usize = 256;
+
+/// The checkpoint of an attempt that has run so long is progress, even if it has an old name.
+pub(crate) const LASTING_ATTEMPT_MS: u64 = 10 * 60 * 1_000;

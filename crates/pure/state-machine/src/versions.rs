@@ -16,8 +16,12 @@ pub const TREE_SIZES: u64 = 4;
 /// From this version on, folders are stored as trees, and a training's spec has its mode.
 pub const TREES: u64 = 5;
 
+/// From this version on, a checkpoint gives retries back, a gang's failure names its first cause,
+/// and hangs are recorded.
+pub const QUICK_RESTARTS: u64 = 6;
+
 /// The newest cluster version that this binary knows.
 ///
 /// The feature `next-version` adds an artificial one, so that tests can upgrade a cluster.
 pub const CLUSTER_VERSION: u64 =
-    if cfg!(feature = "next-version") { crate::next_version::SINCE } else { TREES };
+    if cfg!(feature = "next-version") { crate::next_version::SINCE } else { QUICK_RESTARTS };

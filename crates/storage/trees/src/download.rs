@@ -3,6 +3,7 @@
 //! It reads the fragments from their holders, and decodes them here. If that fails or gives wrong
 //! bytes, a replica decodes the chunk. That one also repairs what it finds damaged.
 
+use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
 
 use raftgrid_fragments::coding::{Coding, CodingError, Decoder, Layout, UNIT_BYTES};
@@ -143,6 +144,11 @@ impl<'a> Stripes<'a> {
         let mut holders = Vec::from_iter(&location.places);
         link.transfers.with_queue(|queue, now_ms| {
             holders.retain(|place| queue.is_reachable(&place.address, now_ms));
+            let is_heard = |place: &&FragmentPlace| !queue.silent.contains(&place.address);
+            let heard = holders.iter().copied().filter(is_heard).map(|place| place.fragment);
+            if BTreeSet::from_iter(heard).len() >= coding.k() {
+                holders.retain(is_heard);
+            }
         });
         // The readers of plain copies spread over the holders.
         let turn = (chunk % holders.len().max(1) as u64) as usize;

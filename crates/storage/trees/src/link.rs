@@ -34,6 +34,11 @@ impl Drop for RunningSync {
 }
 
 impl Transfers {
+    /// Downloads go around these replicas if they can. The next call replaces them.
+    pub fn set_silent_replicas(&self, addresses: &[String]) {
+        addresses.clone_into(&mut self.queue.lock().silent);
+    }
+
     pub fn begin_sync(self: &Arc<Self>) -> RunningSync {
         self.syncs.lock().begin(boottime_ms());
         RunningSync(self.clone())

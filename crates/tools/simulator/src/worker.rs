@@ -7,7 +7,7 @@ mod trainers;
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_proto::v1::{
-    Command, Command_oneof_kind as Kind, CommandReply, HeartbeatRequest, Node,
+    Command, Command_oneof_kind as Kind, CommandReply, HeartbeatRequest, Neighbor, Node,
     Outcome as CommandOutcome, PollTaskRequest, ReportResult, Resources, Start, TaskStatus,
 };
 use raftgrid_replica::ports::CallError;
@@ -65,6 +65,8 @@ pub struct Worker {
     frozen: BTreeSet<LeaseId>,
     /// These end without running again.
     killed_frozen: BTreeSet<LeaseId>,
+    /// The neighbors that its heartbeats call silent.
+    accused: Vec<String>,
     /// The running trainers, by lease.
     trainers: BTreeMap<LeaseId, Trainer>,
     /// Pushes of dead trainers that the worker will still send.
@@ -98,6 +100,7 @@ impl Worker {
             processes: BTreeMap::new(),
             frozen: BTreeSet::new(),
             killed_frozen: BTreeSet::new(),
+            accused: Vec::new(),
             trainers: BTreeMap::new(),
             orphaned_pushes: Vec::new(),
             slots: plan.slots,
@@ -256,6 +259,7 @@ impl Worker {
         let input = match pending {
             Pending::Heartbeat(number) => match response {
                 Some(Response::Heartbeat(Ok(answer))) => {
+                    self.accused = self.wrong_verdicts(answer.get_neighbors());
                     Input::HeartbeatAnswered { number, answer: answer.clone() }
                 }
                 Some(Response::Heartbeat(Err(CallError::Precondition(why)))) => {
@@ -395,12 +399,18 @@ impl Worker {
             self.trainers.remove(lease);
             self.processes.insert(lease.clone(), (now, Exit::default()));
         }
-        let heeds = signal == StopSignal::Kill || self.rng.chance(700);
+        let heeds = signal != StopSignal::Terminate || self.rng.chance(700);
         if heeds && let Some((at, exit)) = self.processes.get_mut(lease) {
             *at = (*at).min(now + self.rng.below(KILL_TAKES_MS));
-            let code = if signal == StopSignal::Kill { 137 } else { 143 };
+            let code = if signal == StopSignal::Terminate { 143 } else { 137 };
             *exit = Exit { code, reason: "killed".to_owned(), ..Exit::default() };
         }
+    }
+
+    /// It sends no probes, and accuses its neighbors at random.
+    fn wrong_verdicts(&mut self, neighbors: &[Neighbor]) -> Vec<String> {
+        let accused = neighbors.iter().filter(|_| !self.quick && self.rng.chance(300));
+        accused.map(|neighbor| neighbor.node_id.clone()).collect()
     }
 
     fn heartbeat_request(
@@ -416,6 +426,7 @@ impl Worker {
         request.set_incarnation(incarnation);
         request.set_active_tasks(i32::try_from(held.len()).unwrap_or(i32::MAX));
         request.set_held(held.iter().map(LeaseId::message).collect());
+        request.set_silent_nodes(self.accused.clone().into());
         if describe {
             let capacity = Resources {
                 cpu_milli: u64::from(self.slots) * 1_000,

@@ -50,6 +50,9 @@ pub fn task_after(client: usize, made: u64, other: &str, rng: &mut Rng) -> Kind 
     Kind::submit_task(submit)
 }
 
+/// Begins the names of gangs whose members probe each other.
+pub const WATCHED_GANG: &str = "watched-";
+
 /// Submits a graph of four tasks, an array with at most `elements_max` elements, or a gang.
 pub fn job(client: usize, made: u64, elements_max: u32, rng: &mut Rng) -> Kind {
     let mut spec = JobSpec { name: format!("job-{client}-{made}"), ..JobSpec::default() };
@@ -71,6 +74,12 @@ pub fn job(client: usize, made: u64, elements_max: u32, rng: &mut Rng) -> Kind {
             placement(rng.next(), spec.mut_task());
             // The queue's limit may be too low for a gang, so that the gang would never start.
             spec.mut_task().queue.clear();
+            if made.is_multiple_of(2) {
+                spec.name.insert_str(0, WATCHED_GANG);
+                let task = spec.mut_task();
+                task.mut_checkpoints().path = "out".to_owned();
+                task.mut_checkpoints().resizable = true;
+            }
         }
         _ => graph(&mut spec, rng),
     }

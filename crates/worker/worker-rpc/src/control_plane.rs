@@ -88,6 +88,16 @@ impl GrpcControlPlane {
             // round.
             client.prefer_known(leader);
         }
+        response.silent_replicas.iter().for_each(|silent| self.calls.abandon(silent));
+    }
+
+    /// Moves the calls that wait for a leader that has been replaced.
+    fn leave_replaced_leader(&self) {
+        let Some(replaced) = self.link.take_replaced() else { return };
+        for client in [&self.calls, &self.transfers] {
+            client.prefer_known(&self.heartbeats.preferred());
+            client.abandon(&replaced);
+        }
     }
 
     /// Call it when a heartbeat has reached no leader after `waited`.
@@ -149,6 +159,7 @@ impl ControlPlane for GrpcControlPlane {
             Some(enrolment) => enrolment.heartbeat(&self.heartbeats, send),
             None => send(&self.heartbeats).map_err(admission_error),
         };
+        self.leave_replaced_leader();
         if matches!(answer, Err(ControlPlaneError::Unavailable(_))) {
             self.look_for_moved_replica(started.elapsed());
         }

@@ -40,3 +40,5 @@ pub const OFFERED_BYTES_MIN: u64 = 128 << 10;
 
 /// After this time without an answer, a member of a gang fetches from the replicas instead.
 pub(crate) const PIECES_TIMEOUT: Duration = Duration::from_secs(15);
+/// A heartbeat is late after so many times the pause between two questions for a new leader.
+pub(crate) const LATE_AFTER_CHECKS: u32 = 3;

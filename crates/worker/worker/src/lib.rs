@@ -46,6 +46,7 @@ mod monitor;
 pub mod parallel;
 pub mod peers;
 pub mod process;
+mod progress;
 mod random;
 pub mod runtime;
 pub mod sandbox;
@@ -54,6 +55,7 @@ mod shared;
 pub mod states;
 pub mod table;
 pub mod update_slices;
+mod witness;
 
 pub use config::WorkerConfig;
 pub use control_plane::{ControlPlane, ControlPlaneError, Fetch, ReadSeek, control_plane_of};

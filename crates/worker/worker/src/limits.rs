@@ -196,3 +196,33 @@ pub const SNAPSHOT_READ_PAUSE_MS: u64 = 1_000;
 
 /// Pause between two questions for the ports of the other members of a gang.
 pub const PEER_LOOKUP_MS: u64 = 100;
+/// The pause of a gang's member between two steps is this share of its wait, within these bounds.
+pub const GANG_POLL_SHARE: u64 = 10;
+pub const GANG_POLL_MS: RangeInclusive<u64> = 10..=CHECKPOINT_POLL_MS;
+
+/// Pause between two probes of a neighbor, in milliseconds.
+pub const PROBE_INTERVAL_MS: u64 = 100;
+/// A neighbor is silent only after so many probes without an answer.
+pub const UNANSWERED_PROBES_MIN: u32 = 8;
+/// Probes of one neighbor that wait for their answers.
+pub const OPEN_PROBES_MAX: usize = 50;
+
+/// The stacks of ranks are dumped after so long without activity, in milliseconds.
+pub const DUMP_IDLE_MS: u64 = 20_000;
+/// Those of busy ranks are dumped after so long without a sign of work, and then at this interval.
+pub const DUMP_STUCK_MS: u64 = 240_000;
+pub const DUMP_INTERVAL_MS: u64 = 10_000;
+/// A program has a rhythm after so many steps of an optimizer.
+pub const RHYTHM_STEPS: u64 = 5;
+/// One without an optimizer has it after a save, and so many samples with progress.
+pub const RHYTHM_SAMPLES: u64 = 3;
+/// Ranks are busy above this share of a core each. Their background threads use less.
+pub const BUSY_PERCENT: u64 = 5;
+/// All ranks together are busy above this one, so that one among many shows.
+pub const BUSY_PERCENT_MAX: u64 = 30;
+/// Their other processes work above this share of one core.
+pub const HELPERS_PERCENT: u64 = 20;
+/// Bytes between two samples that show work. Monitors in the background move fewer.
+pub const WORK_WRITTEN_BYTES: u64 = 256;
+pub const WORK_READ_BYTES: u64 = 1 << 20;
+pub const WORK_RESIDENT_BYTES: u64 = 256 << 10;

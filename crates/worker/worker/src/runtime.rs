@@ -25,6 +25,7 @@ use crate::machine::node::{Usage, describe};
 use crate::monitor::Monitor;
 use crate::random::random_u64;
 use crate::table::{TaskContext, TaskTable};
+use crate::witness::Witness;
 
 /// How a worker ended.
 #[derive(Debug)]
@@ -136,6 +137,7 @@ impl Worker {
             logger,
             usage,
             checks,
+            witness: Witness::new(config.address.clone()),
             monitor: monitor.clone(),
         };
         main.usage.now();
@@ -202,6 +204,7 @@ struct MainLoop {
     logger: Logger,
     usage: Usage,
     checks: Arc<Checks>,
+    witness: Witness,
     monitor: Arc<Monitor>,
 }
 
@@ -232,6 +235,9 @@ impl MainLoop {
             if matches!(input, Input::Drain | Input::Leave { .. }) {
                 self.checks.leave();
             }
+            if let Input::HeartbeatAnswered { answer, .. } = &input {
+                self.watch_others(answer);
+            }
             self.monitor.on_input(now, &input);
             for output in executor.step(now, input) {
                 match output {
@@ -255,6 +261,14 @@ impl MainLoop {
                 let notice = Input::Notice { is_due: has_notice };
                 postponed = Some(std::mem::replace(&mut input, notice));
             }
+        }
+    }
+
+    fn watch_others(&self, answer: &HeartbeatResponse) {
+        self.table.transfers.set_silent_replicas(answer.get_silent_replicas());
+        if let Err(error) = self.witness.watch(answer.get_neighbors()) {
+            // The lease still ends the attempt of a lost machine.
+            debug!(self.logger, "failed to open a port for probes"; "error" => %error);
         }
     }
 
@@ -346,6 +360,11 @@ impl MainLoop {
         };
         request.measurements =
             self.table.all().into_iter().filter_map(measurement).take(MEASUREMENTS_MAX).collect();
+        let activity = |attempt: Arc<TaskContext>| attempt.progress.activity.lock().clone();
+        request.activities = self.table.all().into_iter().filter_map(activity).collect();
+        let (probe_port, silent_nodes) = self.witness.report();
+        request.probe_port = probe_port.into();
+        request.silent_nodes = silent_nodes.into();
         request.set_problem(self.checks.problem(&self.logger));
         self.monitor.set_problem(request.get_problem());
         // The leader doesn't confirm that it has the new GPUs, so each heartbeat repeats them.
@@ -516,6 +535,7 @@ fn call(order: CallOrder, control_plane: &dyn ControlPlane, logger: &Logger) -> 
             request.set_final_status(report.status);
             request.set_exit_code(report.exit_code);
             request.set_reason(report.reason);
+            request.set_own_error(report.own_error);
             request.set_result_data(report.result_data);
             request.set_infrastructure(report.node_failed);
             request.set_log_artifact(report.log_artifact);

@@ -16,6 +16,7 @@ use crate::holder::Holder;
 use crate::meter::Meter;
 use crate::parallel::SharedFile;
 use crate::peers::Shelves;
+use crate::progress::Progress;
 
 /// Properties of an attempt that never change.
 #[derive(Clone, Debug, Default)]
@@ -67,6 +68,7 @@ impl std::fmt::Debug for ServedModel {
 pub struct TaskContext {
     facts: TaskFacts,
     pub(crate) meter: Meter,
+    pub(crate) progress: Progress,
     fenced: AtomicBool,
     stop: Mutex<Option<String>>,
     result: Mutex<Option<String>>,

@@ -333,7 +333,7 @@ class LogChunk(_message.Message):
     def __init__(self, offset: _Optional[int] = ..., data: _Optional[bytes] = ..., truncated: bool = ..., lease_epoch: _Optional[int] = ..., attempt: _Optional[int] = ...) -> None: ...
 
 class HeartbeatRequest(_message.Message):
-    __slots__ = ("node_id", "cpu_usage", "memory_usage", "active_tasks", "boot_nonce", "incarnation", "held", "node", "problem", "generation", "measurements")
+    __slots__ = ("node_id", "cpu_usage", "memory_usage", "active_tasks", "boot_nonce", "incarnation", "held", "node", "problem", "generation", "measurements", "probe_port", "silent_nodes", "activities")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     CPU_USAGE_FIELD_NUMBER: _ClassVar[int]
     MEMORY_USAGE_FIELD_NUMBER: _ClassVar[int]
@@ -345,6 +345,9 @@ class HeartbeatRequest(_message.Message):
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
     GENERATION_FIELD_NUMBER: _ClassVar[int]
     MEASUREMENTS_FIELD_NUMBER: _ClassVar[int]
+    PROBE_PORT_FIELD_NUMBER: _ClassVar[int]
+    SILENT_NODES_FIELD_NUMBER: _ClassVar[int]
+    ACTIVITIES_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     cpu_usage: float
     memory_usage: float
@@ -356,10 +359,59 @@ class HeartbeatRequest(_message.Message):
     problem: str
     generation: int
     measurements: _containers.RepeatedCompositeFieldContainer[_types_pb2.Measurement]
-    def __init__(self, node_id: _Optional[str] = ..., cpu_usage: _Optional[float] = ..., memory_usage: _Optional[float] = ..., active_tasks: _Optional[int] = ..., boot_nonce: _Optional[int] = ..., incarnation: _Optional[int] = ..., held: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., node: _Optional[_Union[_types_pb2.Node, _Mapping]] = ..., problem: _Optional[str] = ..., generation: _Optional[int] = ..., measurements: _Optional[_Iterable[_Union[_types_pb2.Measurement, _Mapping]]] = ...) -> None: ...
+    probe_port: int
+    silent_nodes: _containers.RepeatedScalarFieldContainer[str]
+    activities: _containers.RepeatedCompositeFieldContainer[Activity]
+    def __init__(self, node_id: _Optional[str] = ..., cpu_usage: _Optional[float] = ..., memory_usage: _Optional[float] = ..., active_tasks: _Optional[int] = ..., boot_nonce: _Optional[int] = ..., incarnation: _Optional[int] = ..., held: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., node: _Optional[_Union[_types_pb2.Node, _Mapping]] = ..., problem: _Optional[str] = ..., generation: _Optional[int] = ..., measurements: _Optional[_Iterable[_Union[_types_pb2.Measurement, _Mapping]]] = ..., probe_port: _Optional[int] = ..., silent_nodes: _Optional[_Iterable[str]] = ..., activities: _Optional[_Iterable[_Union[Activity, _Mapping]]] = ...) -> None: ...
+
+class Neighbor(_message.Message):
+    __slots__ = ("node_id", "host", "probe_port")
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    HOST_FIELD_NUMBER: _ClassVar[int]
+    PROBE_PORT_FIELD_NUMBER: _ClassVar[int]
+    node_id: str
+    host: str
+    probe_port: int
+    def __init__(self, node_id: _Optional[str] = ..., host: _Optional[str] = ..., probe_port: _Optional[int] = ...) -> None: ...
+
+class Activity(_message.Message):
+    __slots__ = ("task_id", "epoch", "idle_ms", "stuck_ms", "longest_idle_ms", "longest_pause_ms", "has_rhythm", "has_checkpoint", "stacks", "has_ended")
+    TASK_ID_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    IDLE_MS_FIELD_NUMBER: _ClassVar[int]
+    STUCK_MS_FIELD_NUMBER: _ClassVar[int]
+    LONGEST_IDLE_MS_FIELD_NUMBER: _ClassVar[int]
+    LONGEST_PAUSE_MS_FIELD_NUMBER: _ClassVar[int]
+    HAS_RHYTHM_FIELD_NUMBER: _ClassVar[int]
+    HAS_CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
+    STACKS_FIELD_NUMBER: _ClassVar[int]
+    HAS_ENDED_FIELD_NUMBER: _ClassVar[int]
+    task_id: str
+    epoch: int
+    idle_ms: int
+    stuck_ms: int
+    longest_idle_ms: int
+    longest_pause_ms: int
+    has_rhythm: bool
+    has_checkpoint: bool
+    stacks: _containers.RepeatedCompositeFieldContainer[RankStack]
+    has_ended: bool
+    def __init__(self, task_id: _Optional[str] = ..., epoch: _Optional[int] = ..., idle_ms: _Optional[int] = ..., stuck_ms: _Optional[int] = ..., longest_idle_ms: _Optional[int] = ..., longest_pause_ms: _Optional[int] = ..., has_rhythm: bool = ..., has_checkpoint: bool = ..., stacks: _Optional[_Iterable[_Union[RankStack, _Mapping]]] = ..., has_ended: bool = ...) -> None: ...
+
+class RankStack(_message.Message):
+    __slots__ = ("ranks", "steps", "frames", "is_busy")
+    RANKS_FIELD_NUMBER: _ClassVar[int]
+    STEPS_FIELD_NUMBER: _ClassVar[int]
+    FRAMES_FIELD_NUMBER: _ClassVar[int]
+    IS_BUSY_FIELD_NUMBER: _ClassVar[int]
+    ranks: _containers.RepeatedScalarFieldContainer[int]
+    steps: int
+    frames: str
+    is_busy: bool
+    def __init__(self, ranks: _Optional[_Iterable[int]] = ..., steps: _Optional[int] = ..., frames: _Optional[str] = ..., is_busy: bool = ...) -> None: ...
 
 class HeartbeatResponse(_message.Message):
-    __slots__ = ("acknowledged", "leader_address", "incarnation", "next_heartbeat_ms", "revoked", "endpoints", "not_renewed", "lease_ttl_ms", "stopping", "leader_time_ms", "is_awaited")
+    __slots__ = ("acknowledged", "leader_address", "incarnation", "next_heartbeat_ms", "revoked", "endpoints", "not_renewed", "lease_ttl_ms", "stopping", "leader_time_ms", "is_awaited", "neighbors", "aborting", "silent_replicas", "leader_check_ms")
     ACKNOWLEDGED_FIELD_NUMBER: _ClassVar[int]
     LEADER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
@@ -371,6 +423,10 @@ class HeartbeatResponse(_message.Message):
     STOPPING_FIELD_NUMBER: _ClassVar[int]
     LEADER_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     IS_AWAITED_FIELD_NUMBER: _ClassVar[int]
+    NEIGHBORS_FIELD_NUMBER: _ClassVar[int]
+    ABORTING_FIELD_NUMBER: _ClassVar[int]
+    SILENT_REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    LEADER_CHECK_MS_FIELD_NUMBER: _ClassVar[int]
     acknowledged: bool
     leader_address: str
     incarnation: int
@@ -382,7 +438,11 @@ class HeartbeatResponse(_message.Message):
     stopping: _containers.RepeatedCompositeFieldContainer[_types_pb2.Lease]
     leader_time_ms: int
     is_awaited: bool
-    def __init__(self, acknowledged: bool = ..., leader_address: _Optional[str] = ..., incarnation: _Optional[int] = ..., next_heartbeat_ms: _Optional[int] = ..., revoked: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., endpoints: _Optional[_Iterable[str]] = ..., not_renewed: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., lease_ttl_ms: _Optional[int] = ..., stopping: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., leader_time_ms: _Optional[int] = ..., is_awaited: bool = ...) -> None: ...
+    neighbors: _containers.RepeatedCompositeFieldContainer[Neighbor]
+    aborting: _containers.RepeatedCompositeFieldContainer[_types_pb2.Lease]
+    silent_replicas: _containers.RepeatedScalarFieldContainer[str]
+    leader_check_ms: int
+    def __init__(self, acknowledged: bool = ..., leader_address: _Optional[str] = ..., incarnation: _Optional[int] = ..., next_heartbeat_ms: _Optional[int] = ..., revoked: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., endpoints: _Optional[_Iterable[str]] = ..., not_renewed: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., lease_ttl_ms: _Optional[int] = ..., stopping: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., leader_time_ms: _Optional[int] = ..., is_awaited: bool = ..., neighbors: _Optional[_Iterable[_Union[Neighbor, _Mapping]]] = ..., aborting: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., silent_replicas: _Optional[_Iterable[str]] = ..., leader_check_ms: _Optional[int] = ...) -> None: ...
 
 class PollTaskRequest(_message.Message):
     __slots__ = ("node_id", "wait_ms", "max_tasks", "incarnation")
@@ -407,7 +467,7 @@ class PollTaskResponse(_message.Message):
     def __init__(self, task: _Optional[_Union[_types_pb2.Task, _Mapping]] = ..., has_task: bool = ..., tasks: _Optional[_Iterable[_Union[_types_pb2.Task, _Mapping]]] = ...) -> None: ...
 
 class ReportTaskResultRequest(_message.Message):
-    __slots__ = ("task_id", "final_status", "result_data", "lease_epoch", "exit_code", "reason", "digest", "infrastructure", "log_artifact", "output_artifacts", "measurement", "kept_folder")
+    __slots__ = ("task_id", "final_status", "result_data", "lease_epoch", "exit_code", "reason", "digest", "infrastructure", "log_artifact", "output_artifacts", "measurement", "kept_folder", "own_error")
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     FINAL_STATUS_FIELD_NUMBER: _ClassVar[int]
     RESULT_DATA_FIELD_NUMBER: _ClassVar[int]
@@ -420,6 +480,7 @@ class ReportTaskResultRequest(_message.Message):
     OUTPUT_ARTIFACTS_FIELD_NUMBER: _ClassVar[int]
     MEASUREMENT_FIELD_NUMBER: _ClassVar[int]
     KEPT_FOLDER_FIELD_NUMBER: _ClassVar[int]
+    OWN_ERROR_FIELD_NUMBER: _ClassVar[int]
     task_id: str
     final_status: _types_pb2.TaskStatus
     result_data: str
@@ -432,7 +493,8 @@ class ReportTaskResultRequest(_message.Message):
     output_artifacts: _containers.RepeatedScalarFieldContainer[str]
     measurement: _types_pb2.Measurement
     kept_folder: str
-    def __init__(self, task_id: _Optional[str] = ..., final_status: _Optional[_Union[_types_pb2.TaskStatus, str]] = ..., result_data: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., exit_code: _Optional[int] = ..., reason: _Optional[str] = ..., digest: _Optional[bytes] = ..., infrastructure: bool = ..., log_artifact: _Optional[str] = ..., output_artifacts: _Optional[_Iterable[str]] = ..., measurement: _Optional[_Union[_types_pb2.Measurement, _Mapping]] = ..., kept_folder: _Optional[str] = ...) -> None: ...
+    own_error: str
+    def __init__(self, task_id: _Optional[str] = ..., final_status: _Optional[_Union[_types_pb2.TaskStatus, str]] = ..., result_data: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., exit_code: _Optional[int] = ..., reason: _Optional[str] = ..., digest: _Optional[bytes] = ..., infrastructure: bool = ..., log_artifact: _Optional[str] = ..., output_artifacts: _Optional[_Iterable[str]] = ..., measurement: _Optional[_Union[_types_pb2.Measurement, _Mapping]] = ..., kept_folder: _Optional[str] = ..., own_error: _Optional[str] = ...) -> None: ...
 
 class FileOwner(_message.Message):
     __slots__ = ("job_id", "task_id", "created_at")

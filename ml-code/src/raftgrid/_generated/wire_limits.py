@@ -213,3 +213,24 @@ DAG_TASKS_MAX = 1_024
 
 FILE_OWNERS_PER_CALL_MAX = 256
 """Jobs and tasks about which a worker asks in one call of FindOwners."""
+
+SILENCE_MS_MIN = 1_000
+"""A machine that is silent for less time never counts as lost, in milliseconds."""
+
+NEIGHBORS_MAX = 16
+"""Neighbors that one worker probes."""
+
+HANG_IDLE_MS = 30_000
+"""An idle gang is reported after this time, in milliseconds."""
+
+HANG_STUCK_MS = 600_000
+"""A gang that only spins is reported after at least this time, in milliseconds."""
+
+RANK_STACK_BYTES_MAX = 2_048
+"""Bytes of the frames of one rank."""
+
+RANK_STACKS_MAX = 8
+"""Different stacks that one member reports."""
+
+HANG_STACKS_BYTES_MAX = 16_384
+"""Bytes of the stacks of a whole gang."""

@@ -8,6 +8,9 @@ use crate::view::{Avoided, View};
 /// Returns the nodes on which attempts of the task failed, the newest last, and then those that its
 /// job bars at this cluster time.
 pub(super) fn avoided_nodes(view: &View, task: &TaskRow, cluster_ms: u64) -> Vec<Avoided> {
+    if task.gang.is_some() {
+        return avoided_by_gang(view, task, cluster_ms);
+    }
     let mut nodes = view.failed_nodes(task.sequence).to_vec();
     for hole in barred_nodes(view, task.job_sequence, cluster_ms) {
         let node_id = hole.node_id.clone();
@@ -15,6 +18,17 @@ pub(super) fn avoided_nodes(view: &View, task: &TaskRow, cluster_ms: u64) -> Vec
         nodes.push(Avoided { node_id, times: hole.failures, is_barred: true });
     }
     nodes
+}
+
+/// A gang needs all its nodes unless another one is free, so it never waits for one.
+fn avoided_by_gang(view: &View, member: &TaskRow, cluster_ms: u64) -> Vec<Avoided> {
+    let holes = black_holes(view, member.job_sequence, cluster_ms);
+    if holes.is_empty() || !view.has_spare_node(member) {
+        return Vec::new();
+    }
+    let avoided =
+        |hole: &BlackHole| Avoided { node_id: hole.node_id.clone(), times: 1, is_barred: false };
+    holes.into_iter().map(avoided).collect()
 }
 
 /// A job that needs several tasks at once bars no node if the others are too small for it. Its

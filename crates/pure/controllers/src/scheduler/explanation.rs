@@ -25,7 +25,7 @@ impl Planner {
     ) -> Explanation {
         while !self.hosts.reindex_dirty(HOSTS_REINDEXED_MAX) {}
         let gang = row.gang.as_ref().map(|gang| (row.job_sequence, gang.min_members));
-        let shape_id = self.shapes.for_task(row, if gang.is_some() { &[] } else { avoided });
+        let shape_id = self.shapes.for_task(row, avoided);
         let shape = self.shapes.get(shape_id);
         let mut answer = Explanation { queue: shape.queue.to_string(), ..Explanation::default() };
         self.explain_position(row, shape, &mut answer);

@@ -134,8 +134,7 @@ impl Planner {
     pub(crate) fn add(&mut self, row: &TaskRow, avoided: &[Avoided]) {
         let task = row.sequence;
         self.remove(task);
-        // All members of a gang have the same shape, even if some failed on a node.
-        let shape = self.shapes.for_task(row, if row.gang.is_some() { &[] } else { avoided });
+        let shape = self.shapes.for_task(row, avoided);
         self.stale = true;
         if let Some((job, min)) = self.shapes.get(shape).gang {
             self.gangs.add(job, min, task, row, shape);

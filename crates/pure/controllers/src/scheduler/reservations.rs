@@ -91,7 +91,9 @@ impl Planner {
         let host = self.hosts.find(&place.node_id)?;
         let entry = self.hosts.get(host);
         let task = &self.shapes.get(shape).task;
+        let avoided = &self.shapes.get(shape).avoided;
         let can_take = entry.takes_work()
+            && avoided.iter().all(|it| it.node_id != place.node_id)
             && fits(&self.reserved, self.requester(shape).as_ref(), host, task, &entry.node)
             && gate.is_reachable(&place.node_id);
         can_take.then_some(host)

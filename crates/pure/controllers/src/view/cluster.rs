@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use protobuf::ProtobufEnum as _;
 use raftgrid_proto::v1::{
     ArtifactRow, ArtifactState, ContributionRow, Eligibility, GroupRow, JobRow, KvLeaseRow,
-    KvStateRow, MetaRow, NodeRow, Phase, Queue, QueueRow, RetentionClass, RoundRow, ScheduleRow,
-    TaskRow, TaskStatus,
+    KvStateRow, MetaRow, Node, NodeRow, Phase, Queue, QueueRow, RetentionClass, RoundRow,
+    ScheduleRow, TaskRow, TaskStatus,
 };
+use raftgrid_state_machine::predicates::{eligible, has_room};
 use raftgrid_state_machine::{
     BUNDLE_KIND, Change, LOG_KIND, RowsError, SHARD_STATE_KIND, Table, views,
 };
@@ -293,6 +294,17 @@ impl View {
     /// Returns the nodes on which attempts of the task failed, the newest last.
     pub(crate) fn failed_nodes(&self, task: u64) -> &[Avoided] {
         self.avoided.get(&task).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether a node outside of the newest placement of this member's gang has room for it.
+    pub(crate) fn has_spare_node(&self, member: &TaskRow) -> bool {
+        let task = member.get_task();
+        let members = self.tasks_of_job(member.job_sequence).map(|(_, row)| row);
+        let placed = members.filter(|row| row.get_task().lease_epoch == task.lease_epoch);
+        let used =
+            BTreeSet::from_iter(placed.filter_map(|row| Some(&row.attempts.last()?.node_id)));
+        let fits = |node: &Node| eligible(task, node).and_then(|()| has_room(task, node)).is_ok();
+        self.nodes.iter().any(|(node_id, row)| !used.contains(node_id) && fits(row.get_node()))
     }
 
     fn forget_task(&mut self, sequence: u64) {

@@ -53,11 +53,15 @@ struct Gang {
 
 impl Gang {
     fn start() -> Self {
+        Self::with_retries(100)
+    }
+
+    fn with_retries(retries: u32) -> Self {
         let mut spec = gang_spec(JOB, 2, 2);
         let task = spec.mut_task();
         task.mut_checkpoints().path = "out".into();
         task.retries_given = true;
-        task.max_retries = 100;
+        task.max_retries = retries;
         let mut gang = Self { world: World::with_nodes(), epoch: 0 };
         gang.world.ok(set_version(CLUSTER_VERSION));
         gang.world.ok(submit_job(spec));
@@ -79,6 +83,27 @@ impl Gang {
     fn save(&mut self, chunks: &[&str]) {
         let snapshot = snapshot(&mut self.world, chunks);
         self.world.ok(update(&member(JOB, 0), self.epoch, snapshot));
+    }
+
+    fn save_as(&mut self, newest: &str) {
+        let Update::commit(commit) = snapshot(&mut self.world, &[]) else { unreachable!() };
+        let commit = Update::commit(SnapshotCommit { newest: newest.to_owned(), ..commit });
+        self.world.ok(update(&member(JOB, 0), self.epoch, commit));
+    }
+
+    /// An empty `own_error` stands for a connection that its peer has closed.
+    fn report_error(&mut self, index: u32, own_error: &str) {
+        self.world.ok(report(&member(JOB, index), self.epoch, TaskStatus::FAILED, |it| {
+            it.exit_code = 1;
+            it.reason = if own_error.is_empty() { "closed by peer" } else { own_error }.to_owned();
+            it.own_error = own_error.to_owned();
+            it.backoff_ms = 500;
+        }));
+    }
+
+    fn avoided_nodes(&self) -> Vec<String> {
+        let row = views::job_row(&self.world.rows, JOB).expect("readable").expect("it exists");
+        row.black_holes.into_iter().map(|hole| hole.node_id).collect()
     }
 
     fn report(&mut self, index: u32, status: TaskStatus) {
@@ -306,4 +331,74 @@ fn a_folder_that_cannot_work_is_refused_with_its_job() {
         spec.mut_task().mut_checkpoints().path = path.into();
         assert!(world.must(submit_job(spec), Outcome::INVALID).message.contains("checkpoints"));
     }
+}
+
+#[test]
+fn each_new_checkpoint_gives_all_retries_back_and_ends_the_delay() {
+    let mut gang = Gang::with_retries(1);
+    for step in 0..20 {
+        gang.save_as(&format!("step-{step}"));
+        gang.report_error(1, "ValueError");
+        gang.report_error(0, "");
+        assert_eq!(gang.phase(), JobPhase::JOB_RUNNING);
+        assert!(gang.world.row(&member(JOB, 1)).not_before_ms <= gang.world.now_ms);
+        gang.place();
+    }
+    assert!(gang.avoided_nodes().is_empty());
+    gang.fail();
+    assert_eq!(gang.phase(), JobPhase::JOB_PAUSED);
+}
+
+#[test]
+fn a_program_that_saves_its_last_step_again_and_fails_does_not_restart_for_ever() {
+    let mut gang = Gang::with_retries(3);
+    let mut attempts = 0;
+    while gang.phase() == JobPhase::JOB_RUNNING && attempts < 100 {
+        if attempts > 0 {
+            gang.place();
+        }
+        gang.save_as("last.pt");
+        gang.fail();
+        attempts += 1;
+    }
+    assert_eq!(attempts, 13);
+}
+
+#[test]
+fn the_failure_of_a_gang_is_the_first_own_error_in_any_order_of_the_reports() {
+    let orders = [
+        [(0, ""), (1, "ValueError")],
+        [(1, "ValueError"), (0, "")],
+        [(1, "ValueError"), (0, "KeyError")],
+    ];
+    for reports in orders {
+        let mut gang = Gang::with_retries(0);
+        reports.into_iter().for_each(|(index, error)| gang.report_error(index, error));
+        assert_eq!(gang.world.job(JOB).reason, "job/member-1 failed: ValueError");
+        assert_eq!(gang.avoided_nodes(), ["node-b"]);
+    }
+}
+
+#[test]
+fn a_hang_is_shown_until_it_ends_and_its_restart_counts_as_a_failure() {
+    let mut gang = Gang::start();
+    let hang = |epoch, summary: &str, restarts| {
+        let task_id = member(JOB, 1);
+        let summary = summary.to_owned();
+        Kind::report_hang(ReportHang { task_id, epoch, summary, restarts, ..Default::default() })
+    };
+    for summary in ["rank 1 is behind", ""] {
+        gang.world.ok(hang(gang.epoch, summary, false));
+        assert_eq!(gang.world.job(JOB).get_hang().summary, summary);
+        assert_ne!(gang.world.task(&member(JOB, 0)).phase, Phase::PHASE_STOPPING);
+    }
+    let restart = hang(gang.epoch, "rank 1 is behind", true);
+    gang.world.ok(restart.clone());
+    gang.world.must(restart.clone(), Outcome::PRECONDITION);
+    assert_eq!(gang.world.task(&member(JOB, 0)).phase, Phase::PHASE_STOPPING);
+    gang.fail();
+    gang.place();
+    gang.world.must(restart, Outcome::STALE_LEASE);
+    let job = gang.world.job(JOB);
+    assert_eq!((job.get_hang().restarts, job.gang_user_failures), (1, 1));
 }

@@ -54,16 +54,14 @@ async fn heartbeat(
     if response.get_leader_address().is_empty() {
         response.set_leader_address(core.ports.cluster.leader().get_address().to_owned());
     }
+    let mut members = core.ports.cluster.members().take_members().into_vec();
+    members.retain(|member| !member.client_address.is_empty());
+    let address = |member: &Member| member.client_address.clone();
     if response.get_endpoints().is_empty() {
-        let addresses = core
-            .ports
-            .cluster
-            .members()
-            .take_members()
-            .into_iter()
-            .map(|mut member| member.take_client_address());
-        response.set_endpoints(addresses.filter(|address| !address.is_empty()).collect());
+        response.set_endpoints(members.iter().map(address).collect());
     }
+    let silent = members.iter().filter(|member| !member.recently_active && !member.leader);
+    response.set_silent_replicas(silent.map(address).collect());
     Ok(response)
 }
 
@@ -98,6 +96,7 @@ async fn report_command(
     validate::final_status("final_status", request.get_final_status())?;
     validate::data_size("result_data", request.get_result_data().len(), RESULT_BYTES_MAX)?;
     validate::size("reason", request.get_reason().len(), REASON_BYTES_MAX)?;
+    validate::size("own_error", request.get_own_error().len(), REASON_BYTES_MAX)?;
     validate::optional_name("log_artifact", request.get_log_artifact())?;
     if request.get_digest().is_empty() {
         request.set_digest(report_digest(request.get_final_status(), request.get_result_data()));
@@ -116,6 +115,7 @@ async fn report_command(
         infrastructure: request.get_infrastructure(),
         log_artifact: request.take_log_artifact(),
         output_artifacts: request.take_output_artifacts(),
+        own_error: request.take_own_error(),
         kept_folder: request.take_kept_folder(),
         measurement: request.measurement.take().into(),
         ..ReportResult::default()

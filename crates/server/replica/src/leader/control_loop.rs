@@ -18,21 +18,18 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError};
-use raftgrid_controllers::limits::NODES_MAX;
-use raftgrid_controllers::{
-    Action, AggregateError, Config, Control, Heartbeat, HeartbeatAnswer, Input, Outage, Refusal,
-};
+use raftgrid_controllers::{Action, AggregateError, Config, Control, Input, Outage};
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_os::clock::Clock;
-use raftgrid_proto::limits::{ID_BYTES_MAX, MEASUREMENTS_MAX, REASON_BYTES_MAX};
 use raftgrid_proto::v1::{
-    Command, Command_oneof_kind, CommandBatch, HeartbeatRequest, HeartbeatResponse, Lease,
-    MemberRow, MetaRow, PutMember, SetClusterVersion,
+    Command, Command_oneof_kind, CommandBatch, HeartbeatRequest, HeartbeatResponse, MemberRow,
+    MetaRow, PutMember, SetClusterVersion,
 };
 use raftgrid_raft_driver::{PeerVersions, RaftHandle, Role};
 use raftgrid_state_machine::{Rows, precondition, views};
 use slog::{Logger, info, warn};
 
+use crate::leader::heartbeats::{to_error, to_heartbeat, to_response};
 use crate::leader::inbox::{Event, LeaderInbox};
 use crate::leader::questions::{Question, Questions};
 use crate::log::change_feed::{ChangeFeed, Cursor, Since};
@@ -602,67 +599,4 @@ impl ControlLoop {
             done(Err(CallError::NotLeader { leader }));
         }
     }
-}
-
-fn to_heartbeat(request: HeartbeatRequest) -> Heartbeat {
-    let measurements =
-        request.measurements.into_iter().filter(|it| it.task_id.len() <= ID_BYTES_MAX);
-    Heartbeat {
-        measurements: measurements.take(MEASUREMENTS_MAX).collect(),
-        held: request.held.iter().map(|lease| (lease.task_id.clone(), lease.epoch)).collect(),
-        boot_nonce: request.boot_nonce,
-        generation: request.generation,
-        incarnation: request.incarnation,
-        cpu_usage: request.cpu_usage,
-        memory_usage: request.memory_usage,
-        problem: truncated(request.problem),
-        node: request.node.as_ref().cloned(),
-        node_id: request.node_id,
-    }
-}
-
-/// Cuts the text to the length that the state machine keeps. Otherwise the stored text would always
-/// differ from the reported one.
-fn truncated(mut problem: String) -> String {
-    let end = (0..=REASON_BYTES_MAX.min(problem.len()))
-        .rev()
-        .find(|&at| problem.is_char_boundary(at))
-        .unwrap_or(0);
-    problem.truncate(end);
-    problem
-}
-
-fn to_error(refusal: Refusal) -> CallError {
-    match refusal {
-        Refusal::Overtaken => CallError::Precondition(
-            "a newer process has registered this node; choose another --node-id, or stop the \
-             other worker"
-                .to_owned(),
-        ),
-        Refusal::Deregistered => CallError::Precondition(
-            "the cluster has removed this node; start the worker again".to_owned(),
-        ),
-        Refusal::TooManyNodes => CallError::Full(format!(
-            "the cluster has {NODES_MAX} nodes, and no more are allowed; stop some workers"
-        )),
-    }
-}
-
-fn to_response(answer: HeartbeatAnswer) -> HeartbeatResponse {
-    let leases = |held: Vec<(String, u64)>| -> protobuf::RepeatedField<Lease> {
-        held.into_iter()
-            .map(|(task_id, epoch)| Lease { task_id, epoch, ..Default::default() })
-            .collect::<Vec<_>>()
-            .into()
-    };
-    let mut response = HeartbeatResponse::new();
-    response.set_acknowledged(true);
-    response.set_incarnation(answer.incarnation);
-    response.set_next_heartbeat_ms(answer.next_heartbeat_ms);
-    response.set_lease_ttl_ms(answer.lease_ttl_ms);
-    response.set_is_awaited(answer.is_awaited);
-    response.set_revoked(leases(answer.revoked));
-    response.set_stopping(leases(answer.stopping));
-    response.set_not_renewed(leases(answer.not_renewed));
-    response
 }

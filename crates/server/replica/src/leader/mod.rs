@@ -3,6 +3,7 @@
 pub(crate) mod backoff;
 pub(crate) mod control_loop;
 pub(crate) mod explain;
+mod heartbeats;
 pub(crate) mod in_flight;
 pub(crate) mod inbox;
 pub(crate) mod questions;

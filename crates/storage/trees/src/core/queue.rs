@@ -54,6 +54,8 @@ pub struct Queue {
     tickets: u64,
     /// Until when each address is avoided.
     avoided: BTreeMap<String, u64>,
+    /// The addresses of the replicas that the leader doesn't hear.
+    pub silent: Vec<String>,
 }
 
 impl Queue {

@@ -7,6 +7,7 @@ mod drawing;
 mod failures;
 pub mod flower;
 mod goodput;
+mod hang;
 pub mod list;
 pub(crate) mod logs;
 pub(crate) mod name_conflict;
@@ -320,6 +321,7 @@ fn show(context: &Context, response: &GetJobResponse, waits: String) {
     let mut json = job_json(job);
     json["waits"] = waits.as_str().into();
     json["checkpoints"] = checkpoints::json(response.checkpoints.as_ref());
+    json["hang"] = hang::json(job);
     json["tasks"] = Value::Array(response.get_tasks().iter().map(task_table::json).collect());
     let mut pairs = vec![
         ("job", job.get_job_id().to_owned()),
@@ -336,6 +338,7 @@ fn show(context: &Context, response: &GetJobResponse, waits: String) {
         pairs.extend(goodput::lines(job));
     }
     pairs.extend(checkpoints::lines(response.checkpoints.as_ref()));
+    pairs.extend(hang::lines(job));
     pairs.extend(job.calls.iter().flat_map(calls::lines));
     if let Some(counts) = job.elements.as_ref() {
         let waiting = counts.get_waiting();

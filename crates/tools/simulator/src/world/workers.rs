@@ -7,6 +7,7 @@ use crate::calls::Caller;
 use crate::outgoing_calls::OutgoingCall;
 use crate::rng::hash_bytes;
 use crate::worker::{KILL_TAKES_MS, Worker};
+use crate::workload::WATCHED_GANG;
 
 impl World {
     pub(super) fn wake_worker(&mut self, number: usize) {
@@ -35,7 +36,7 @@ impl World {
     ///
     /// A worker that can't renew a lease must end the process before the lease ends. Workers that
     /// are paused, or that were paused until just now, are exempt: they can't act in time, and
-    /// their processes' results are ignored.
+    /// their processes' results are ignored. So is a gang after a wrong verdict of its neighbors.
     fn check_processes(&mut self, number: usize) {
         let Some(worker) = self.workers.get_mut(number) else { return };
         let launched: Vec<LeaseId> = std::mem::take(&mut worker.launched);
@@ -55,6 +56,9 @@ impl World {
                 .filter(is_active)
                 .find_map(|other| Some((other.number, other.other_lease_of_task(&lease)?)));
             if let Some((other, old)) = duplicate {
+                if lease.task_id.starts_with(WATCHED_GANG) {
+                    continue;
+                }
                 let task = &lease.task_id;
                 let epoch = lease.epoch;
                 let before = old.epoch;

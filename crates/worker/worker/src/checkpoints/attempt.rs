@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftgrid_os::clock::boottime_ms;
 use raftgrid_proto::exit_code;
 use raftgrid_proto::v1::{
     CheckpointSpec, CheckpointUpdate_oneof_kind as Update, Task, UpdateCheckpointsResponse,
@@ -13,6 +14,7 @@ use crate::control_plane::{ControlPlane, ControlPlaneError, control_plane_of};
 use crate::executor::LeaseId;
 use crate::files::logs::AttemptLog;
 use crate::files::workspace;
+use crate::limits::{GANG_POLL_MS, GANG_POLL_SHARE};
 use crate::machine::task_user::{TaskUser, act_as};
 use crate::process::control::Control;
 use crate::process::output::one_line;
@@ -80,9 +82,9 @@ impl<'a> CheckpointAttempt<'a> {
     /// cluster is too full for their messages.
     pub(super) fn wait_for<T>(
         &self,
-        pause: Duration,
         mut step: impl FnMut() -> Result<Option<T>, ControlPlaneError>,
     ) -> Result<T, SetupError> {
+        let began_ms = boottime_ms();
         let mut has_warned = false;
         loop {
             let mut warn = |error: &ControlPlaneError| {
@@ -95,7 +97,7 @@ impl<'a> CheckpointAttempt<'a> {
             if let Some(result) = self.control.retry(|| step().inspect_err(&mut warn))? {
                 return Ok(result);
             }
-            if !self.control.pause(pause) {
+            if !self.control.pause(pause_since(began_ms)) {
                 return Err(SetupError::new(exit_code::CANCELLED, "stopped before it was started"));
             }
         }
@@ -117,6 +119,13 @@ impl<'a> CheckpointAttempt<'a> {
         self.say(&reason);
         !self.update(Update::refusal(reason)).is_err_and(|error| error.retryable())
     }
+}
+
+/// Returns the pause in a wait for the other members. A short wait stays short, and a long one
+/// costs few calls.
+pub(super) fn pause_since(began_ms: u64) -> Duration {
+    let pause_ms = (boottime_ms() - began_ms) / GANG_POLL_SHARE;
+    Duration::from_millis(pause_ms.clamp(*GANG_POLL_MS.start(), *GANG_POLL_MS.end()))
 }
 
 /// Returns an error after which the task isn't tried again.

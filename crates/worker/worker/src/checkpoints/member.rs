@@ -17,7 +17,7 @@ use raftgrid_os::clock::boottime_ms;
 use raftgrid_proto::limits::STORING_MS_MAX;
 use raftgrid_proto::v1::StartTaskRequest;
 
-use super::attempt::CheckpointAttempt;
+use super::attempt::{CheckpointAttempt, pause_since};
 use super::coordination::Coordination;
 use super::folder::CheckpointFolder;
 use super::mailbox::Mailbox;
@@ -29,6 +29,7 @@ use crate::limits::{
     CHECKPOINT_RESCAN_MS,
 };
 use crate::process::task_data::{SetupError, os_error};
+use crate::progress::FolderProgress;
 
 const POLL: Duration = Duration::from_millis(CHECKPOINT_POLL_MS);
 
@@ -58,6 +59,8 @@ pub(crate) struct Member<'a> {
     lost_ranks: BTreeSet<u32>,
     /// How long to wait before the next step.
     pause: Duration,
+    /// When its program ended. From then on, a restart waits for its steps.
+    ended_ms: Option<u64>,
     /// Before this time, it looks at the folder only for an answer, or at the program's end.
     next_look_ms: u64,
     /// When it scans the folder even without an announced change.
@@ -104,12 +107,13 @@ impl<'a> Member<'a> {
             recorded: None,
             lost_ranks: BTreeSet::new(),
             pause: POLL,
+            ended_ms: None,
             next_look_ms: 0,
             rescan_ms: 0,
             last_error: String::new(),
         };
         member.record();
-        attempt.wait_for(POLL, || member.exchange().map(|()| member.plan.as_ref().map(drop)))?;
+        attempt.wait_for(|| member.exchange().map(|()| member.plan.as_ref().map(drop)))?;
         member.folder.stop_serving();
         member.core.forget_reads(&mut member.disk);
         Ok(member)
@@ -136,9 +140,13 @@ impl<'a> Member<'a> {
             }
         };
         let program = if has_succeeded { Program::Succeeded } else { Program::Interrupted };
+        self.ended_ms = Some(boottime_ms());
         self.ask_for_time();
         let is_complete = self.store_last(program);
         self.upload = None;
+        if !has_succeeded && !self.lost_ranks.is_empty() {
+            self.attempt.control.hurry();
+        }
         if let Some(absolute) = &mut self.folder.absolute {
             absolute.close(self.attempt, is_complete);
         }
@@ -257,7 +265,7 @@ impl<'a> Member<'a> {
         let began_ms = boottime_ms();
         self.exchange()?;
         // The coordinator of a large folder must leave processor time to the program.
-        self.pause = POLL.max(Duration::from_millis(boottime_ms() - began_ms));
+        self.pause = self.pause.max(Duration::from_millis(boottime_ms() - began_ms));
         // An order must follow a look at once, or the program overwrites its files too early.
         if self.coordination.is_some() && self.plan.as_ref().is_some_and(|it| it.order.is_none()) {
             let until_look = Duration::from_millis(self.next_look_ms.saturating_sub(boottime_ms()));
@@ -265,12 +273,22 @@ impl<'a> Member<'a> {
             self.next_look_ms = 0;
         }
         self.last_error.clear();
+        self.note_progress();
         Ok(self.obey()?)
+    }
+
+    fn note_progress(&self) {
+        let Some(context) = self.attempt.shared.table.find(self.attempt.lease) else { return };
+        *context.progress.folder.lock() = FolderProgress {
+            changes: self.core.report().listing.clock,
+            has_saved: self.plan.as_ref().is_some_and(|plan| plan.has_saved),
+            has_resumed: self.folder.start.newest.is_some(),
+        };
     }
 
     /// Brings the report up to date.
     fn look(&mut self, program: Program) -> io::Result<()> {
-        self.pause = POLL;
+        self.pause = self.ended_ms.map_or(POLL, pause_since);
         let Self { attempt, core, disk, .. } = self;
         let began_ms = boottime_ms();
         let progress = || self.upload.as_ref().and_then(RunningUpload::progress);

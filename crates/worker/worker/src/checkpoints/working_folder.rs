@@ -6,7 +6,6 @@
 use std::fs;
 use std::io;
 use std::path::{Component, Path, PathBuf};
-use std::time::Duration;
 
 use super::attempt::CheckpointAttempt;
 use super::claim::ClaimFile;
@@ -14,7 +13,6 @@ use super::mailbox::Mailbox;
 use crate::files::folders;
 use crate::process::task_data::{SetupError, os_error};
 
-const POLL: Duration = Duration::from_millis(20);
 /// The working folder of the program, in the workspace.
 const CODE: &str = "code";
 /// The working folder of the attempt before, while the new one is made.
@@ -105,7 +103,7 @@ fn claim_first_place(
 ) -> Result<bool, SetupError> {
     let mailbox = Mailbox::new(attempt);
     if attempt.rank() > 0 {
-        attempt.wait_for(POLL, || mailbox.first_place())?;
+        attempt.wait_for(|| mailbox.first_place())?;
     }
     let file = ClaimFile::open(&workspace.join("code.json"));
     let file = ClaimFile::lock(file.map_err(os_error("make a working folder"))?, attempt.control)?;
@@ -116,7 +114,7 @@ fn claim_first_place(
     file.write(&claim)?;
     drop(file);
     if attempt.rank() == 0 {
-        attempt.wait_for(POLL, || mailbox.send_first_place().map(Some))?;
+        attempt.wait_for(|| mailbox.send_first_place().map(Some))?;
     }
     Ok(is_first)
 }

@@ -260,6 +260,9 @@ impl Executor {
                 held.stop(&lease, now, stop_grace_ms, StopReason::Cancelled, out);
             }
         }
+        for lease in answer.get_aborting().iter().map(LeaseId::from_message) {
+            self.held.get_mut(&lease).into_iter().for_each(|held| held.abort(&lease, out));
+        }
     }
 
     fn start_answered(

@@ -59,6 +59,7 @@ pub(super) struct HeldTask {
     /// Only the outputs are left. They are the only copy, so the time limits for processes don't
     /// apply.
     is_storing: bool,
+    is_aborted: bool,
 }
 
 impl HeldTask {
@@ -68,6 +69,7 @@ impl HeldTask {
             renewed_at: now,
             state: State::Starting { call: Call::new() },
             is_storing: false,
+            is_aborted: false,
         }
     }
 
@@ -199,6 +201,16 @@ impl HeldTask {
         }
     }
 
+    /// Ends the grace period of a task that stops, but not the time in which it may store.
+    pub(super) fn abort(&mut self, lease: &LeaseId, out: &mut Vec<Output>) {
+        if let State::Stopping { why, .. } = &self.state
+            && !std::mem::replace(&mut self.is_aborted, true)
+        {
+            let signal = StopSignal::Abort;
+            out.push(Output::Stop { lease: lease.clone(), signal, why: why.clone() });
+        }
+    }
+
     pub(super) fn kill(&mut self, lease: &LeaseId, why: StopReason, out: &mut Vec<Output>) {
         match &mut self.state {
             // Revocation replaces any other reason, because then nothing may be reported.
@@ -309,6 +321,7 @@ fn report_of_finished(exit: Exit) -> Report {
     let Exit {
         code: exit_code,
         reason,
+        own_error,
         result_data,
         node_failed,
         log_artifact,
@@ -320,6 +333,7 @@ fn report_of_finished(exit: Exit) -> Report {
         status,
         exit_code,
         reason,
+        own_error,
         result_data,
         node_failed,
         log_artifact,
@@ -343,9 +357,12 @@ fn report_of_stopped(why: &StopReason, exit: &Exit) -> Option<Report> {
     };
     let reason = why.to_string();
     let log_artifact = exit.log_artifact.clone();
+    let has_own_error = *why == StopReason::Cancelled && !exit.own_error.is_empty();
     Some(report_of_finished(Exit {
         code: exit_code,
         reason,
+        own_error: if has_own_error { exit.own_error.clone() } else { String::new() },
+        node_failed: has_own_error && exit.node_failed,
         result_data,
         log_artifact,
         ..Exit::default()

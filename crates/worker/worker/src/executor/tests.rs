@@ -582,3 +582,21 @@ fn during_a_notice_a_worker_returns_all_tasks_and_stays() {
     let out = executor.step(99_000, Input::Polled { tasks: Some(vec![task("c", 7)]) });
     assert!(out.iter().any(|output| matches!(output, Output::ConfirmStart { .. })));
 }
+
+#[test]
+fn a_member_of_a_broken_gang_is_aborted_once_and_keeps_its_own_error() {
+    let (mut executor, number) = running();
+    let mut broken = answer();
+    broken.mut_stopping().push(lease("a", 5).message());
+    broken.mut_aborting().push(lease("a", 5).message());
+    let aborts = |out: &[Output]| {
+        out.iter().any(|output| matches!(output, Output::Stop { signal: StopSignal::Abort, .. }))
+    };
+    let out = executor.step(1_010, answered(number, broken.clone()));
+    assert!(aborts(&out) && !has_kill(&out), "{out:?}");
+    let number = heartbeat_number(&executor.step(1_300, Input::Tick));
+    assert!(!aborts(&executor.step(1_310, answered(number, broken))));
+    let exit = Exit { code: 137, own_error: "ValueError".to_owned(), ..Exit::default() };
+    let out = executor.step(1_320, Input::Exited { lease: lease("a", 5), exit });
+    assert_eq!(report(&out).expect("it has ended").own_error, "ValueError");
+}

@@ -57,6 +57,9 @@ pub struct Exit {
     pub code: i32,
     /// One line; empty on success.
     pub reason: String,
+    /// The error of its own program, also if it was stopped. It is empty if there was none, or if
+    /// the failure of another machine explains it.
+    pub own_error: String,
     /// JSON; may be empty.
     pub result_data: String,
     /// The failure is this machine's, for example a missing program. Another node may be able to
@@ -83,6 +86,8 @@ pub struct Report {
     pub exit_code: i32,
     /// One line; empty on success.
     pub reason: String,
+    /// See `Exit`.
+    pub own_error: String,
     /// JSON; may be empty.
     pub result_data: String,
     /// The failure doesn't use up a retry, but only a few times. It is this machine's, or the
@@ -130,6 +135,8 @@ impl std::fmt::Display for StopReason {
 pub enum StopSignal {
     /// SIGTERM.
     Terminate,
+    /// SIGKILL, because they can save nothing any more. The attempt still stores what it has.
+    Abort,
     /// SIGKILL.
     Kill,
 }

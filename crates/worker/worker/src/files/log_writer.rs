@@ -83,11 +83,14 @@ impl<'a, T: LogTarget> LogWriter<'a, T> {
     fn send_rest(&mut self) -> Sent {
         let total = self.log.total_bytes();
         let mut failed_uploads = 0;
-        while self.stored.end < total || total - self.stored.inline_from > LOG_INLINE_END_BYTES {
+        // An upload may wait for the replica on the machine that its gang has lost.
+        let inline_max =
+            if self.control.is_hurried() { INLINE_BYTES } else { LOG_INLINE_END_BYTES };
+        while self.stored.end < total || total - self.stored.inline_from > inline_max {
             if !self.control.has_lease() || self.control.is_killed() {
                 return Err(ControlPlaneError::Unavailable("the task was stopped".to_owned()));
             }
-            match self.send_next(LOG_INLINE_END_BYTES) {
+            match self.send_next(inline_max) {
                 // The report would have to wait as long as a write.
                 Err(ControlPlaneError::Unavailable(_)) if self.unconfirmed.is_some() => {
                     std::thread::sleep(RETRY_PAUSE);

@@ -9,11 +9,15 @@ use raftgrid_os::clock::boottime_ms;
 use raftgrid_proto::exit_code;
 
 use crate::limits::GPU_WAIT_MS;
+use crate::process::orphans::{self, Tag};
 use crate::process::task_data::SetupError;
 
 #[derive(Debug, Default)]
 pub(crate) struct GpuPool {
     taken: Mutex<BTreeSet<String>>,
+    /// The cards of ended attempts with processes that have outlived SIGKILL. A driver can need
+    /// half a minute to free pinned memory.
+    dying: Mutex<Vec<(Tag, Vec<String>)>>,
 }
 
 impl GpuPool {
@@ -26,6 +30,7 @@ impl GpuPool {
     ) -> Result<GpuLease<'_>, SetupError> {
         let deadline = boottime_ms() + GPU_WAIT_MS;
         loop {
+            self.free_the_dead();
             let mut taken = self.taken.lock();
             let Some(busy) = ids.iter().find(|id| taken.contains(*id)) else {
                 taken.extend(ids.iter().cloned());
@@ -41,6 +46,12 @@ impl GpuPool {
             std::thread::sleep(Duration::from_millis(10));
         }
     }
+
+    fn free_the_dead(&self) {
+        for (_, ids) in self.dying.lock().extract_if(.., |(tag, _)| orphans::are_dead(*tag)) {
+            self.taken.lock().retain(|id| !ids.contains(id));
+        }
+    }
 }
 
 /// The GPUs of one attempt. Dropping it frees them.
@@ -51,9 +62,9 @@ pub(crate) struct GpuLease<'a> {
 }
 
 impl GpuLease<'_> {
-    /// Never frees the GPUs, because a process of the attempt can't be killed.
-    pub(crate) fn keep(&mut self) {
-        self.ids.clear();
+    /// Frees the GPUs only when the processes with this tag are dead.
+    pub(crate) fn keep(&mut self, tag: Tag) {
+        self.pool.dying.lock().push((tag, std::mem::take(&mut self.ids)));
     }
 }
 
@@ -65,6 +76,8 @@ impl Drop for GpuLease<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::process::Command;
+
     use super::*;
 
     #[test]
@@ -75,7 +88,16 @@ mod tests {
         let first = take("a,b").expect("free");
         assert_eq!(take("b,c").expect_err("b is taken").code, exit_code::TRY_AGAIN);
         drop(first);
-        take("b,c").expect("free again").keep();
+        let tag = Tag::random();
+        let limit = format!("--locks={tag}:");
+        let mut slow =
+            Command::new("prlimit").args([&limit, "sleep", "600"]).spawn().expect("it exists");
+        while orphans::are_dead(tag) {
+            std::thread::yield_now();
+        }
+        take("b,c").expect("free again").keep(tag);
         assert!(take("a").is_ok() && take("c").is_err());
+        slow.kill().and_then(|()| slow.wait()).expect("it is a child");
+        assert!(take("b,c").is_ok());
     }
 }

@@ -13,6 +13,7 @@ use crossbeam::channel::bounded;
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::exit_code;
 use raftgrid_proto::groups::group_of;
+use raftgrid_proto::task_types::{TORCHRUN, TRAIN};
 use raftgrid_proto::v1::{LogExtent, LogWrite, Task};
 use slog::warn;
 
@@ -20,6 +21,8 @@ use super::confinement::Confinement;
 use super::control::Control;
 use super::ending::Ending;
 use super::environment::{Variables, for_podman, for_shim};
+use super::failure_reason::Diagnosis;
+use super::hang_watch::HangWatch;
 use super::helper::{Failed, Helper};
 use super::orphans::{self, Note, Tag};
 use super::output::{command_result, failure_reason, one_line};
@@ -208,7 +211,7 @@ impl<'a> Attempt<'a> {
             None => self.start_and_wait(&staged),
         };
         if self.keep_note {
-            gpus.keep();
+            gpus.keep(self.tag);
         }
         let mut exit = exit?;
         staged.input_links.remove(user.as_ref());
@@ -290,13 +293,13 @@ impl<'a> Attempt<'a> {
         command.stdin(Stdio::null());
         let supervisor = Supervisor { logs_stdout: false, ..self.supervisor() };
         let ended = supervisor
-            .wait(self.control.start(command)?)
+            .wait(self.control.start(command)?, None)
             .map_err(os_error("wait for a program"))?;
         Ok(match ended.code() {
             0 => Ok(ended.stdout),
             code => Err(Failed {
                 code,
-                reason: failure_reason(ended.reason, ended.status.signal(), code),
+                reason: failure_reason(ended.diagnosis.said, ended.status.signal(), code),
             }),
         })
     }
@@ -371,9 +374,10 @@ impl<'a> Attempt<'a> {
         let child = self.control.start(command)?;
         reach(Point::ProcessStarted);
         let memory_limit = Some(limits.memory_bytes).filter(|bytes| *bytes > 0 && cgroup.is_none());
+        let watch = || HangWatch::new(&staged.context, &self.log, staged.rank_files.as_ref());
         let ended =
             Supervisor { memory_limit, meter: Some(&staged.context.meter), ..self.supervisor() }
-                .wait(child);
+                .wait(child, self.task.has_gang_place().then(watch));
         let ended = ended.map_err(os_error("wait for the process"))?;
         self.keep_note = !ended.all_dead;
         let oom_kills = cgroup.as_ref().map_or(0, Cgroup::oom_kills);
@@ -398,7 +402,7 @@ impl<'a> Attempt<'a> {
     /// `limit` is the one that the task exceeded, as a reason.
     fn exit_of(&self, staged: &Staged, ended: Ended, limit: Option<String>) -> Exit {
         let code = ended.code();
-        let Ended { status, stdout, reason, .. } = ended;
+        let Ended { status, stdout, diagnosis, .. } = ended;
         if code == 0 {
             let result_data = match staged.context.result() {
                 Some(result) => self.redaction.apply(&result),
@@ -409,14 +413,18 @@ impl<'a> Attempt<'a> {
             };
             return Exit { code, result_data, ..Exit::default() };
         }
-        let said = reason.as_deref().unwrap_or_default();
+        let said = diagnosis.said.as_deref().unwrap_or_default();
         let lacks_space = said.contains("No space left on device") && disk::is_short(self.folder);
         // A program may end with TRY_AGAIN each time, so its retries are limited. Those after a
         // failure of the worker with this code are not.
         let node_failed = code == exit_code::TRY_AGAIN
             || lacks_space
-            || (staged.is_python && lacks_package(said));
-        let mut reason = limit.unwrap_or_else(|| failure_reason(reason, status.signal(), code));
+            || (staged.is_python && lacks_package(said))
+            || (diagnosis.blames_card() && self.may_run_again_elsewhere());
+        // A program that was stopped has an error of its own only if it says so.
+        let has_failed = diagnosis.is_exception || diagnosis.rank.is_some() || !self.is_stopped();
+        let is_own = limit.is_some() || (has_failed && !diagnosis.is_consequence());
+        let mut reason = limit.unwrap_or_else(|| self.reason_of(diagnosis, status.signal(), code));
         if code == exit_code::TRY_AGAIN {
             reason = one_line(&format!(
                 "the program asked for another attempt with exit code {code}: {reason}"
@@ -424,10 +432,36 @@ impl<'a> Attempt<'a> {
         }
         Exit {
             code,
+            own_error: if is_own { reason.clone() } else { String::new() },
             reason,
             result_data: command_result(code, &stdout),
             node_failed,
             ..Exit::default()
+        }
+    }
+
+    /// A task without retries must not run twice, whatever has failed.
+    fn may_run_again_elsewhere(&self) -> bool {
+        let spec = self.task.get_spec();
+        !self.task.gpu_ids.is_empty() && (!spec.retries_given || spec.max_retries > 0)
+    }
+
+    fn reason_of(&self, diagnosis: Diagnosis, signal: Option<i32>, code: i32) -> String {
+        let Diagnosis { said, rank, raiser, is_exception } = diagnosis;
+        let node_id = &self.shared.config.node_id;
+        let task_type = self.task.get_task_type();
+        // The reason of a trainer is that of its script, which all its ranks run.
+        let rank = rank.filter(|it| task_type != TRAIN || said.is_none() || it.was_killed());
+        match (rank, said) {
+            (Some(rank), said) => {
+                one_line(&rank.describe(node_id, &self.task.gpu_ids, said.as_deref()))
+            }
+            // A launcher that was stopped names no rank.
+            (None, Some(said)) if is_exception && task_type == TORCHRUN && self.is_stopped() => {
+                let who = raiser.map_or("a rank".to_owned(), |rank| format!("rank {rank}"));
+                one_line(&format!("{who} on node {node_id}: {said}"))
+            }
+            (None, said) => failure_reason(said, signal, code),
         }
     }
 }

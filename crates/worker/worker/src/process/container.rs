@@ -14,6 +14,7 @@ use std::process::Command;
 
 use raftgrid_proto::v1::Limits;
 use raftgrid_proto::{exit_code, pins};
+use rustix::process::{Resource, getrlimit};
 
 use super::environment::Variables;
 use super::helper::{Helper, Pin, Run};
@@ -27,6 +28,7 @@ use crate::machine::task_user::TaskUser;
 pub(crate) const PACKAGE: &str = "/raftgrid/python/raftgrid";
 /// A second place of the attempt's home, so that its TMPDIR has a short path.
 pub(crate) const HOME: &str = "/raftgrid/home";
+const INFINIBAND: &str = "/dev/infiniband";
 /// Reads the variables, and runs the program. The engine ends the container with this shell. So
 /// after SIGTERM, it stops itself until `termination` sees that the other processes have ended.
 pub(super) const FIRST_PROCESS: &str = concat!(
@@ -161,6 +163,7 @@ impl Container {
                 }));
                 argv.extend(self.mounts.iter().map(|it| format!("--volume={}", mount(it))));
                 argv.extend(self.gpu_ids.iter().map(|id| format!("--device=nvidia.com/gpu={id}")));
+                argv.extend(podman_rdma_flags());
                 argv.push(self.image.clone());
             }
             Engine::Apptainer => {
@@ -191,6 +194,13 @@ fn podman_limits(limits: &Limits) -> Vec<String> {
         }),
     ];
     flags.into_iter().flatten().collect()
+}
+
+/// Without these, NCCL silently uses TCP in the place of InfiniBand.
+fn podman_rdma_flags() -> Vec<String> {
+    let bytes = getrlimit(Resource::Memlock).maximum.map_or("-1".to_owned(), |it| it.to_string());
+    let devices = Path::new(INFINIBAND).is_dir().then(|| format!("--device={INFINIBAND}"));
+    devices.into_iter().chain([format!("--ulimit=memlock={bytes}:{bytes}")]).collect()
 }
 
 impl Drop for Container {

@@ -32,6 +32,7 @@ pub(super) struct Orders {
     pub(super) is_frozen: bool,
     /// Another attempt may have the lease for good.
     is_lost: bool,
+    is_hurried: bool,
 }
 
 impl Control {
@@ -46,7 +47,7 @@ impl Control {
     }
 
     pub(crate) fn stop(&self, signal: StopSignal) {
-        self.change((signal == StopSignal::Kill).then_some(Signal::KILL), |state| {
+        self.change((signal != StopSignal::Terminate).then_some(Signal::KILL), |state| {
             state.stop = Some(signal)
         });
     }
@@ -77,6 +78,16 @@ impl Control {
 
     pub(crate) fn stopped(&self) -> bool {
         self.state.lock().stop.is_some()
+    }
+
+    /// Notes that its gang has lost a member, and that the next attempt waits for its end.
+    pub(crate) fn hurry(&self) {
+        self.change(None, |state| state.is_hurried = true);
+    }
+
+    pub(crate) fn is_hurried(&self) -> bool {
+        let state = self.state.lock();
+        state.is_hurried || state.stop == Some(StopSignal::Abort)
     }
 
     /// Whether the time to stop is over. The lease then ends in a moment.

@@ -141,6 +141,13 @@ pub(crate) fn add_threads(
     }
 }
 
+/// Lets compiled kernels outlive the attempt. By default, they are in its TMPDIR or its HOME.
+pub(crate) fn add_compiler_caches(variables: &mut Variables, cache: &Path) {
+    for (key, name) in [("TORCHINDUCTOR_CACHE_DIR", "inductor"), ("TRITON_CACHE_DIR", "triton")] {
+        variables.entry(key.to_owned()).or_insert_with(|| cache.join(name).display().to_string());
+    }
+}
+
 /// Makes the programs of an interpreter's environment, such as `python`, the first in PATH.
 pub(crate) fn activate(variables: &mut Variables, python: &Path) {
     let Some(programs) = python.parent().filter(|_| python.is_absolute()) else { return };
@@ -155,13 +162,21 @@ pub(crate) fn activate(variables: &mut Variables, python: &Path) {
 /// Returns the worker's variables that also apply inside an image.
 pub(crate) fn for_container(mut inherited: Variables, pass_env: &[String]) -> Variables {
     let applies = |key: &String| {
-        key.to_ascii_lowercase().ends_with("_proxy") || THREADS.contains(&key.as_str())
+        key.to_ascii_lowercase().ends_with("_proxy")
+            || is_nccl_setting(key)
+            || THREADS.contains(&key.as_str())
     };
     // `*` means the machine's own paths too, which an image doesn't have.
     let patterns = Vec::from_iter(pass_env.iter().filter(|name| *name != "*"));
     let is_named = |key: &String| patterns.iter().any(|pattern| matches(pattern, key));
     inherited.retain(|key, _| applies(key) || key == "PYTHONUNBUFFERED" || is_named(key));
     inherited
+}
+
+/// An image lacks the files and plugins of the machine.
+fn is_nccl_setting(key: &str) -> bool {
+    let needs_file = key.ends_with("_FILE") || key.ends_with("_PLUGIN") || key == "NCCL_NET";
+    key.starts_with("NCCL_") && !needs_file
 }
 
 /// Adds the settings of `train` tasks. If the job sets no `openblas_coretype`, the machine's stays,

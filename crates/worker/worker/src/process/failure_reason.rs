@@ -6,14 +6,17 @@
 
 use raftgrid_proto::limits::REASON_BYTES_MAX;
 
+use super::failed_rank::{FailedRank, SummaryParser};
 use super::output::one_line;
 
 /// First line of a traceback. A progress bar or the frame of an exception group may precede it.
 const HEAD: &str = "Traceback (most recent call last):";
 
 /// Parts of the exceptions of launchers, and of ranks that have lost another rank.
-const CONSEQUENCES: [&str; 10] = [
-    "ChildFailedError",
+const CONSEQUENCES: [&str; 12] = [
+    WATCHDOG,
+    "remote process exited",
+    "Timed out waiting",
     "ProcessExitedException",
     "SignalException",
     "CalledProcessError",
@@ -23,6 +26,20 @@ const CONSEQUENCES: [&str; 10] = [
     "Connection reset by peer",
     "NCCL communicator was aborted",
     "ncclRemoteError",
+];
+
+/// NCCL's watchdog prints this without a traceback, and then aborts the process.
+const WATCHDOG: &str = "Watchdog caught collective operation timeout";
+/// torchrun's own exception. Its summary follows.
+const LAUNCHER_ERROR: &str = "ChildFailedError";
+/// Each line of torchrun's own log has this.
+const LAUNCHER_LOG: &str = " torch/distributed/elastic/";
+/// Parts of errors that are the fault of a GPU. A lack of memory or an illegal access isn't.
+const CARD_FAULTS: [&str; 4] = [
+    "uncorrectable ECC error",
+    "uncorrectable NVLink error",
+    "fallen off the bus",
+    "GPU requires reset",
 ];
 
 /// Python prints this before an exception that ends nothing, such as one in `__del__`.
@@ -35,6 +52,34 @@ pub(crate) fn exception_in(stdout: &str) -> Option<String> {
     let mut parser = ReasonParser::default();
     parser.push(stdout.as_bytes());
     parser.finish().filter(|_| stdout.contains(HEAD))
+}
+
+/// What the stderr of a program says of its failure.
+#[derive(Debug, Default)]
+pub(crate) struct Diagnosis {
+    /// The reason in one line, or `None` if there was no output.
+    pub(crate) said: Option<String>,
+    /// The reason is an exception from the end of the output.
+    pub(crate) is_exception: bool,
+    /// `None` unless a launcher has named one.
+    pub(crate) rank: Option<FailedRank>,
+    /// The rank that has raised the exception, if PyTorch has printed that.
+    pub(crate) raiser: Option<u32>,
+}
+
+impl Diagnosis {
+    /// Whether the failure of another machine would explain this one.
+    pub(crate) fn is_consequence(&self) -> bool {
+        self.has_any(&CONSEQUENCES) && !self.rank.is_some_and(FailedRank::was_killed)
+    }
+
+    pub(crate) fn blames_card(&self) -> bool {
+        self.has_any(&CARD_FAULTS)
+    }
+
+    fn has_any(&self, parts: &[&str]) -> bool {
+        self.said.as_ref().is_some_and(|said| parts.iter().any(|part| said.contains(part)))
+    }
 }
 
 /// Parses the stderr of one process.
@@ -54,6 +99,11 @@ pub(crate) struct ReasonParser {
     age: usize,
     /// The next traceback follows `IGNORED`.
     ignores_next: bool,
+    /// The rank that has printed `cause`, or else `raised`.
+    rank: Option<u32>,
+    /// Between the first line of a launcher's summary and the next traceback.
+    in_summary: bool,
+    summary: SummaryParser,
 }
 
 impl ReasonParser {
@@ -74,7 +124,18 @@ impl ReasonParser {
 
     fn end_line(&mut self) {
         let line = without_colors(&String::from_utf8_lossy(&std::mem::take(&mut self.line)));
-        let line = without_rank(&line);
+        let (rank, line) = split_rank(&line);
+        self.in_summary = SummaryParser::is_head(line) || (self.in_summary && line != HEAD);
+        if self.in_summary {
+            self.summary.push(line);
+        } else if line.contains(WATCHDOG) && !self.in_frames {
+            self.raise(one_line(line), rank);
+        } else if self.in_frames || !line.contains(LAUNCHER_LOG) {
+            self.read(line, rank);
+        }
+    }
+
+    fn read(&mut self, line: &str, rank: Option<u32>) {
         // An exception group draws a frame around its traceback.
         let bare = line.strip_prefix("  | ").unwrap_or(line);
         if bare.trim_matches([' ', '|', '+', '-', '=', '^']).is_empty() {
@@ -90,7 +151,7 @@ impl ReasonParser {
             if !bare.starts_with([' ', '\t']) && !is_progress(bare) {
                 self.in_frames = false;
                 if !std::mem::take(&mut self.ignores_next) {
-                    self.raise(one_line(bare));
+                    self.raise(one_line(bare), rank);
                 }
             }
         } else if let Some(error) = self.last.as_ref().filter(|last| explains(last, bare)) {
@@ -104,16 +165,40 @@ impl ReasonParser {
         }
     }
 
-    fn raise(&mut self, exception: String) {
+    fn raise(&mut self, exception: String, rank: Option<u32>) {
+        if exception.contains(LAUNCHER_ERROR) {
+            self.in_summary = true;
+            return;
+        }
         let is_recent = std::mem::take(&mut self.age) < CAUSE_LINES_MAX;
         let is_consequence = is_recent && CONSEQUENCES.iter().any(|part| exception.contains(part));
         let earlier = self.raised.replace(exception);
         self.cause = self.cause.take().or(earlier).filter(|_| is_consequence);
         self.last = None;
+        if self.cause.is_none() {
+            self.rank = rank;
+        }
+    }
+
+    pub(crate) fn diagnose(mut self) -> Diagnosis {
+        self.end_line();
+        let is_exception = self.raised.is_some() && self.age < CAUSE_LINES_MAX;
+        let raiser = self.rank.filter(|_| is_exception);
+        let failed = self.summary.failed;
+        let mut found = Diagnosis { said: self.finish(), is_exception, rank: failed, raiser };
+        match failed.zip(raiser).filter(|(failed, raiser)| failed.rank != *raiser) {
+            // That is only a victim of the rank that has ended first.
+            Some(_) if found.has_any(&CONSEQUENCES) => found.said = None,
+            Some((failed, raiser)) if !failed.was_killed() => {
+                found.rank = Some(failed.sibling(raiser))
+            }
+            _ => {}
+        }
+        found
     }
 
     /// Returns the reason in one line, or `None` if there was no output.
-    pub(crate) fn finish(mut self) -> Option<String> {
+    fn finish(mut self) -> Option<String> {
         self.end_line();
         match (self.cause, self.raised, self.last) {
             (Some(cause), ..) => Some(cause),
@@ -134,10 +219,12 @@ fn is_progress(line: &str) -> bool {
     ["%|", "% |", "it/s]", "s/it]"].iter().any(|part| line.contains(part))
 }
 
-/// Removes `[rank0]: `, which PyTorch puts before each line of a traceback.
-fn without_rank(line: &str) -> &str {
-    let rest = line.strip_prefix("[rank").and_then(|rest| rest.split_once("]:"));
-    rest.map_or(line, |(_, rest)| rest.strip_prefix(' ').unwrap_or(rest))
+/// Splits off `[rank0]: `, which PyTorch puts before each line of a traceback.
+fn split_rank(line: &str) -> (Option<u32>, &str) {
+    match line.strip_prefix("[rank").and_then(|rest| rest.split_once("]:")) {
+        Some((rank, rest)) => (rank.parse().ok(), rest.strip_prefix(' ').unwrap_or(rest)),
+        None => (None, line),
+    }
 }
 
 /// Removes the escape sequences of terminals, which end with a letter.
@@ -286,6 +373,45 @@ mod tests {
         }
         assert!(reason(&outer).expect("an exception").starts_with("subprocess.CalledProcessError"));
         assert_eq!(reason("\r1/2\r2/2").as_deref(), Some("2/2"));
+    }
+
+    /// Returns the reason of a node with the ranks 2 and 3, and whether it is a consequence.
+    fn of_node(output: &str, rank: u32, exit_code: i32) -> (String, bool) {
+        let local_rank = rank - 2;
+        let summary = format!(
+            "W0108 torch/distributed/elastic/multiprocessing/api.py:900] Sending SIGTERM\n\
+             {HEAD}\n  File \"run.py\"\ntorch.errors.ChildFailedError: \n====\ntrain.py FAILED\n\
+             Failures:\n[1]:\n  rank      : 9 (local_rank: 7)\n  exitcode  : -15 (pid: 1)\n\
+             Root Cause (first observed failure):\n[0]:\n  rank      : {rank} (local_rank: \
+             {local_rank})\n  exitcode  : {exit_code} (pid: 2) \n  traceback : see the docs\n===\n"
+        );
+        let mut parser = ReasonParser::default();
+        parser.push([output, &summary].concat().as_bytes());
+        let found = parser.diagnose();
+        let cards = ["x", "y"].map(str::to_owned);
+        let failed = found.rank.expect("the summary names it");
+        (failed.describe("a", &cards, found.said.as_deref()), found.is_consequence())
+    }
+
+    #[test]
+    fn the_reason_of_a_node_names_the_first_rank_its_card_and_its_own_error() {
+        let raise = |rank: u32, what: &str| format!("[rank{rank}]: {HEAD}\n[rank{rank}]: {what}\n");
+        let ecc = raise(3, "RuntimeError: CUDA error: uncorrectable ECC error encountered");
+        let peer = raise(2, "DistBackendError: NCCL error, remote process exited or there was");
+        let watchdog =
+            format!("[rank3]:[E105 ProcessGroupNCCL.cpp:688] {WATCHDOG}: WorkNCCL\nabort\n");
+        let cases = [
+            (of_node("", 3, -9), "rank 3 on node a, GPU y: killed by SIGKILL", false),
+            (of_node(&peer, 3, 3), "rank 3 on node a, GPU y: exit code 3", false),
+            (of_node("", 2, 3), "rank 2 on node a, GPU x: exit code 3", false),
+            (of_node("no data\n", 2, 1), "rank 2 on node a, GPU x: no data", false),
+            (of_node(&(ecc + &peer), 2, 1), "rank 3 on node a, GPU y: RuntimeError: CUDA", false),
+            (of_node(&peer, 2, 1), "rank 2 on node a, GPU x: DistBackendError", true),
+            (of_node(&watchdog, 3, -6), "rank 3 on node a, GPU y: killed by SIGABRT; it", true),
+        ];
+        for ((reason, is_consequence), start, is_expected) in cases {
+            assert!(reason.starts_with(start) && is_consequence == is_expected, "{reason}");
+        }
     }
 
     #[test]

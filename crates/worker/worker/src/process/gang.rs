@@ -5,6 +5,8 @@ use super::environment::Variables;
 /// First of the ports at which the processes of a gang meet.
 const PORT_FIRST: u16 = 29_500;
 const PORTS: u64 = 400;
+const NCCL_INTERFACE: &str = "NCCL_SOCKET_IFNAME";
+pub(crate) const NCCL_SETTINGS: &str = "/etc/nccl.conf";
 
 /// A task's place in its gang, as the scheduler assigned it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,17 +43,42 @@ pub(crate) fn add(variables: &mut Variables, place: &Place) {
     variables.extend(own.map(|(key, value)| (key.to_owned(), value)));
 }
 
-/// Makes Gloo listen on the interface with this address. Otherwise it looks up the host's name.
-pub(crate) fn add_interface(variables: &mut Variables, address: &str) {
-    let has_address = |interface: &if_addrs::Interface| address.parse() == Ok(interface.ip());
-    if let Some(interface) = if_addrs::get_if_addrs().into_iter().flatten().find(has_address) {
-        variables.entry("GLOO_SOCKET_IFNAME".to_owned()).or_insert(interface.name);
+/// Makes Gloo and NCCL use the interface with this address, unless somebody has chosen one. Gloo
+/// would look up the host's name, and NCCL would take the first one. Returns NCCL's new setting.
+pub(crate) fn add_interface(variables: &mut Variables, address: &str) -> Option<String> {
+    let all = if_addrs::get_if_addrs().ok()?;
+    let own = all.iter().find(|interface| address.parse() == Ok(interface.ip()))?;
+    variables.entry("GLOO_SOCKET_IFNAME".to_owned()).or_insert_with(|| own.name.clone());
+    let of_machine = std::fs::read_to_string(NCCL_SETTINGS).unwrap_or_default();
+    if [NCCL_INTERFACE, "NCCL_CONF_FILE"].iter().any(|name| variables.contains_key(*name))
+        || of_machine.lines().any(|line| line.starts_with(NCCL_INTERFACE))
+    {
+        return None;
     }
+    let setting =
+        nccl_interface(&own.name, &Vec::from_iter(all.iter().map(|it| it.name.as_str())))?;
+    variables.insert(NCCL_INTERFACE.to_owned(), setting.clone());
+    Some(setting)
+}
+
+/// Returns `None` if there is InfiniBand, which NCCL prefers by itself.
+fn nccl_interface(own: &str, all: &[&str]) -> Option<String> {
+    // Without `=`, NCCL takes each interface that begins with the name.
+    let is_ambiguous = all.iter().any(|name| *name != own && name.starts_with(own));
+    let setting = if is_ambiguous { format!("={own}") } else { own.to_owned() };
+    (!all.iter().any(|name| name.starts_with("ib"))).then_some(setting)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nccl_gets_exactly_the_advertised_interface_unless_there_is_infiniband() {
+        assert_eq!(nccl_interface("eth1", &["lo", "eth0", "eth1"]).as_deref(), Some("eth1"));
+        assert_eq!(nccl_interface("eth1", &["eth1", "eth10"]).as_deref(), Some("=eth1"));
+        assert_eq!(nccl_interface("eth1", &["eth1", "ibp3s0"]), None);
+    }
 
     #[test]
     fn all_members_share_a_port_that_changes_with_each_placement() {

@@ -86,10 +86,16 @@ pub(super) fn cpu_ms(pids: &[Pid]) -> u64 {
     pids.iter().map(ticks).sum::<u64>() * MS_PER_TICK
 }
 
+/// Returns the sum of one field of /proc/PID/FILE. A process that hides it counts as 0.
+pub(super) fn sum_of(pids: &[Pid], file: &str, name: &str) -> u64 {
+    pids.iter().filter_map(|pid| field(&read(*pid, file), name)).sum()
+}
+
+fn field(text: &str, name: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
+}
+
 /// Returns bytes. The file has KiB. `None` if a field is missing.
 fn sum_of_fields(text: &str, names: &[&str]) -> Option<u64> {
-    let field = |name: &&str| {
-        text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()
-    };
-    names.iter().map(|name| Some(field(name)?.parse::<u64>().ok()? << 10)).sum()
+    names.iter().map(|name| Some(field(text, name)? << 10)).sum()
 }

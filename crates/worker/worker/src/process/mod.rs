@@ -1,13 +1,16 @@
 //! The processes of an attempt, from the JSON of its task to its exit.
 
+mod activity;
 pub(crate) mod attempt;
 pub mod confinement;
 pub(crate) mod container;
 pub(crate) mod control;
 mod ending;
 pub(crate) mod environment;
+mod failed_rank;
 pub(crate) mod failure_reason;
 pub(crate) mod gang;
+mod hang_watch;
 pub(crate) mod helper;
 mod island;
 mod members;
@@ -15,11 +18,13 @@ pub mod orphans;
 pub(crate) mod output;
 mod pipes;
 pub(crate) mod program;
+mod rank_files;
 pub mod reaper;
 mod redaction;
 pub mod shim;
 pub(crate) mod spawner;
 pub(crate) mod stage;
+mod stage_variables;
 mod supervisor;
 pub mod task_data;
 mod task_inputs;

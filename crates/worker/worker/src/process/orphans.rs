@@ -139,6 +139,10 @@ pub(crate) fn kill_attempt(tag: Tag) -> bool {
     kill_tagged(&BTreeSet::from([tag]), RUN_DIE_MS).left.is_empty()
 }
 
+pub(crate) fn are_dead(tag: Tag) -> bool {
+    find(&BTreeSet::from([tag])).is_empty()
+}
+
 struct Killed {
     /// The most processes that were alive at once.
     found: usize,

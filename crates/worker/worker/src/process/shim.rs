@@ -9,7 +9,7 @@ use std::process::Command;
 
 use raftgrid_proto::exit_code;
 use rustix::process::{
-    Resource, Rlimit, Signal, getppid, set_parent_process_death_signal, setrlimit,
+    Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
 };
 
 use super::confinement::Confinement;
@@ -72,6 +72,10 @@ fn print_result(result: &impl serde::Serialize) -> i32 {
 fn set_default_limits(tag: Tag) {
     let _ = tag.put_on_this_process();
     let _ = setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) });
+    // InfiniBand locks the memory that it sends from. Only root may raise the hard limit.
+    for bytes in [getrlimit(Resource::Memlock).maximum, None] {
+        let _ = setrlimit(Resource::Memlock, Rlimit { current: bytes, maximum: bytes });
+    }
     let _ = std::fs::write("/proc/self/oom_score_adj", "500");
 }
 

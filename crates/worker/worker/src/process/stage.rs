@@ -10,18 +10,17 @@ use std::sync::Arc;
 
 use raftgrid_proto::aggregators;
 use raftgrid_proto::exit_code;
-use raftgrid_proto::groups::{group_of, key_prefix};
+use raftgrid_proto::groups::group_of;
 use raftgrid_proto::inputs::PLACEHOLDER;
 use raftgrid_proto::v1::{GangPlace, Job, Task};
 
 use super::container::{self, Container, Mount};
 use super::control::Control;
-use super::environment::{
-    self, Variables, add_element, add_python, add_task_variables, add_threads, add_training,
-};
-use super::gang::{self, Place};
+use super::environment::{self, Variables, add_python, add_task_variables, add_threads};
+use super::gang::{NCCL_SETTINGS, Place};
 use super::helper::{Pin, Run};
 use super::island;
+use super::rank_files::RankFiles;
 use super::task_data::{PythonWorkload, SetupError, Workload, os_error, plan, script_path};
 use super::task_inputs::{self, INPUTS_FOLDER, ResolvedInput, WorkingLinks};
 use crate::checkpoints::attempt::CheckpointAttempt;
@@ -29,7 +28,7 @@ use crate::checkpoints::folder::CheckpointFolder;
 use crate::checkpoints::member::Member;
 use crate::control_plane::{ControlPlane, control_plane_of};
 use crate::executor::LeaseId;
-use crate::files::home::{self, Home};
+use crate::files::home::Home;
 use crate::files::input_request::InputRequest;
 use crate::files::inputs::Input;
 use crate::files::logs::AttemptLog;
@@ -38,7 +37,7 @@ use crate::files::venvs::Venv;
 use crate::holder::Holder;
 use crate::machine::engine::Engine;
 use crate::machine::task_user::TaskUser;
-use crate::machine::{gpus, offer, policy};
+use crate::machine::{offer, policy};
 use crate::sandbox::Sandbox;
 use crate::sandbox::plan::Plan;
 use crate::shared::Shared;
@@ -71,6 +70,8 @@ pub(crate) struct Staged {
     pub(crate) container: Option<Container>,
     /// What the task sees. An engine of containers doesn't enter it, and hides more by itself.
     pub(crate) sandbox: Option<Sandbox>,
+    /// `None` unless it is a script for torchrun, or Python in a gang.
+    pub(super) rank_files: Option<RankFiles>,
     /// Keeps the virtual environment from being removed.
     _venv: Option<Venv>,
 }
@@ -102,6 +103,7 @@ struct Code<'a> {
     python: String,
     /// The folder with the job's files, if it has any.
     bundle: Option<&'a Path>,
+    rank_files: Option<&'a RankFiles>,
 }
 
 impl<'a> Stage<'a> {
@@ -111,8 +113,7 @@ impl<'a> Stage<'a> {
         let Self { shared, lease, task, control, folder, .. } = *self;
         let plan = plan(task.get_task_type(), task.get_task_data())?;
         let control_plane = control_plane_of(&shared.control_plane, lease);
-        let is_trainer = matches!(plan, Workload::Train(_));
-        let job = is_trainer
+        let job = matches!(plan, Workload::Train(_))
             .then(|| control.retry(|| control_plane.job(task.get_job_id())))
             .transpose()?;
         let code = folder.join(CODE_FOLDER);
@@ -135,7 +136,8 @@ impl<'a> Stage<'a> {
         let bundle = bundle.map(|own| workspace.as_deref().unwrap_or(own));
 
         let (mut variables, python) = self.environment(container.is_some(), venv.as_ref());
-        let code = Code { python, bundle };
+        let rank_files = self.rank_files(&plan)?;
+        let code = Code { python, bundle, rank_files: rank_files.as_ref() };
         let (mut program, stdin) =
             self.program(&plan, job.as_ref(), &code, member.as_ref(), &mut variables)?;
         if venv.is_some() {
@@ -143,8 +145,8 @@ impl<'a> Stage<'a> {
         }
         let context = Arc::new(context(shared, lease, task, job.as_ref(), &plan));
         let token = crate::random::random_token();
-        self.add_variables(&mut variables, &plan, job.as_ref());
-        add_raftgrid_variables(&mut variables, shared, &context, &token, digest.clone(), folder);
+        self.add_variables(&mut variables, &plan, job.as_ref(), container.as_ref());
+        self.add_own_variables(&mut variables, &context, &token, digest);
         member.iter().for_each(|member| self.add_resume(member, &mut program, &mut variables));
         let folder = workspace.as_deref().or(bundle).unwrap_or(folder).to_owned();
         let input_links = WorkingLinks::create(task, &resolved, &inputs, &folder)?;
@@ -153,8 +155,8 @@ impl<'a> Stage<'a> {
             self.enter_container(container, &folder, argv, &mut variables)?;
         }
         shared.table.insert(token, context.clone());
-        let sandbox = self.sandbox(&folder, &inputs, venv.as_ref());
         let staged = Staged {
+            sandbox: self.sandbox(&folder, &inputs, venv.as_ref()),
             program,
             variables,
             folder,
@@ -165,10 +167,20 @@ impl<'a> Stage<'a> {
             inputs,
             input_links,
             container,
-            sandbox,
+            rank_files,
             _venv: venv,
         };
         Ok((staged, member))
+    }
+
+    fn rank_files(&self, plan: &Workload) -> Result<Option<RankFiles>, SetupError> {
+        let processes = match plan {
+            Workload::Torchrun(torchrun) => torchrun.nproc_per_node,
+            Workload::Python(_) if self.task.has_gang_place() => 1,
+            _ => return Ok(None),
+        };
+        let files = RankFiles::create(&self.home.folder, processes, self.user);
+        files.map(Some).map_err(os_error("write the launcher"))
     }
 
     /// Replaces `{inputs}` in the arguments of a task that has inputs.
@@ -326,6 +338,7 @@ impl<'a> Stage<'a> {
         add_task_variables(variables, spec, &script.env);
         let python_path = if spec.image.is_empty() { config.python_path.as_str() } else { "" };
         add_python(variables, bundle.map(Path::to_string_lossy).as_deref(), python_path);
+        code.rank_files.inspect(|files| files.add_hook(variables));
         let argv = python_argv(code.python.clone(), script, bundle, self.folder)?;
         let argv = match plan {
             Workload::Torchrun(torchrun) => {
@@ -333,63 +346,21 @@ impl<'a> Stage<'a> {
                 if torchrun.local_addr.is_empty() {
                     torchrun.local_addr.clone_from(&config.address);
                 }
-                gang::add_interface(variables, &torchrun.local_addr);
+                self.add_interface(variables, &torchrun.local_addr);
                 let place = place_of(self.task).unwrap_or_else(Place::alone);
-                match member {
-                    Some(member) => torchrun.argv_with_fixed_ranks(argv, &place, member.port()),
+                match member.zip(code.rank_files) {
+                    Some((member, files)) => torchrun.argv_with_fixed_ranks(
+                        argv,
+                        &files.launcher(),
+                        &place,
+                        member.port(),
+                    ),
                     None => torchrun.argv(argv, place.world_size, &rendezvous_id(self.task)),
                 }
             }
             _ => island::prepare(argv, variables, processes),
         };
         Ok((Program::Exec(argv), script.stdin.clone()))
-    }
-
-    /// Adds the variables that the task can't change.
-    fn add_variables(&self, variables: &mut Variables, plan: &Workload, job: Option<&Job>) {
-        let config = &self.shared.config;
-        let task = self.task;
-        variables.extend(self.secrets.clone());
-        if !self.secrets.is_empty() {
-            variables.insert("RAFTGRID_SECRETS".to_owned(), self.task.get_spec().secrets.join(","));
-        }
-        // Otherwise torchrun kills its ranks after 30 s, while they store their states.
-        let grace_s = config.stop_grace_ms.div_ceil(1_000).max(1).to_string();
-        variables.entry("TORCH_ELASTIC_SHUTDOWN_TIMEOUT".to_owned()).or_insert(grace_s);
-        let mut set = |key: &str, value: &dyn std::fmt::Display| {
-            variables.insert(key.to_owned(), value.to_string())
-        };
-        set("RAFTGRID_CACHE", &self.home.cache.display());
-        if let Some(file) = &self.home.access_file {
-            set("RAFTGRID_ACCESS", &file.display());
-            set("RAFTGRID_KEY_PREFIX", &key_prefix(group_of(task.get_principal())));
-        }
-        if !config.is_at_site() {
-            set("RAFTGRID_KEPT_FOLDER", &self.folder.display());
-        }
-        let inputs = self.folder.join(INPUTS_FOLDER);
-        if plan.inputs().next().is_some() {
-            set("RAFTGRID_INPUTS", &inputs.display());
-        }
-        if !config.gpus.is_empty()
-            || !task.gpu_ids.is_empty()
-            || (config.gpus_are_real && gpus::has_driver())
-        {
-            // Empty if the task asked for none, so that it can't use the GPUs of others.
-            set("CUDA_VISIBLE_DEVICES", &task.gpu_ids.join(","));
-            set("CUDA_DEVICE_ORDER", &"PCI_BUS_ID");
-        }
-        add_element(variables, task);
-        if let Some(job) = job {
-            add_training(variables, job.get_spec().get_train());
-            if !job.nondeterministic_operation.is_empty() {
-                variables.insert("RAFTGRID_STRICT_KERNELS".to_owned(), "0".to_owned());
-            }
-        }
-        if let Some(place) = place_of(task).filter(|_| !matches!(plan, Workload::Torchrun(_))) {
-            gang::add(variables, &place);
-            gang::add_interface(variables, &config.address);
-        }
     }
 
     /// Call it before any code of the task runs. An installation of packages is such code.
@@ -445,23 +416,12 @@ impl<'a> Stage<'a> {
             .push(Mount { target: container::HOME.into(), ..Mount::same(&self.home.folder, true) });
         let package = config.package_folder.iter().map(|folder| Mount::same(folder, false));
         mounts.extend(package.map(|mount| Mount { target: container::PACKAGE.into(), ..mount }));
+        mounts
+            .extend(Path::new(NCCL_SETTINGS).is_file().then(|| Mount::same(NCCL_SETTINGS, false)));
         let name = format!("raftgrid-{}-{}", self.lease.file_name(), self.shared.generation);
         let gpu_ids = self.task.gpu_ids.to_vec();
         let limits = self.task.get_spec().get_limits().clone();
         Ok(Some(Container { engine, image, name, mounts, gpu_ids, limits }))
-    }
-
-    fn variables_in_container(&self, of_worker: Variables) -> Variables {
-        let mut variables = environment::for_container(of_worker, &self.shared.config.pass_env);
-        let python_path = Path::new(container::PACKAGE).parent().unwrap_or(Path::new("/"));
-        let own = [
-            ("HOME", self.home.folder.as_path()),
-            ("XDG_CACHE_HOME", &self.home.cache),
-            ("TMPDIR", &Path::new(container::HOME).join(home::TMP)),
-            ("PYTHONPATH", python_path),
-        ];
-        variables.extend(own.map(|(key, path)| (key.to_owned(), path.display().to_string())));
-        variables
     }
 }
 
@@ -505,7 +465,7 @@ fn context(
 }
 
 /// Returns the task's place in its gang, or `None` if it is not in a gang.
-fn place_of(task: &Task) -> Option<Place> {
+pub(super) fn place_of(task: &Task) -> Option<Place> {
     let place = task.gang_place.as_ref()?;
     Some(Place {
         rank: place.get_rank(),
@@ -540,33 +500,4 @@ fn python_argv(
     let mut argv = vec![program, path.to_string_lossy().into_owned()];
     argv.extend(python.args.iter().cloned());
     Ok(argv)
-}
-
-fn add_raftgrid_variables(
-    variables: &mut Variables,
-    shared: &Shared,
-    context: &TaskContext,
-    token: &str,
-    bundle: String,
-    folder: &Path,
-) {
-    let endpoints =
-        shared.control_plane.endpoints().unwrap_or_else(|| shared.config.endpoints.clone());
-    let own = [
-        ("RAFTGRID_TASK_API", shared.task_api_address.clone()),
-        ("RAFTGRID_TOKEN", token.to_owned()),
-        ("RAFTGRID_JOB", context.job_id.clone()),
-        ("RAFTGRID_TASK", context.task_id.clone()),
-        ("RAFTGRID_ATTEMPT", context.attempt.to_string()),
-        ("RAFTGRID_NUM_SHARDS", context.num_shards.to_string()),
-        ("RAFTGRID_CONFIG", context.config_json.clone()),
-        // The digest, not the path: it is part of the platform fingerprint, which must not differ
-        // between workers.
-        ("RAFTGRID_BUNDLE", bundle),
-        ("RAFTGRID_NODE", context.node_id.clone()),
-        ("RAFTGRID_DIR", folder.to_string_lossy().into_owned()),
-        ("RAFTGRID_LEASE_EPOCH", context.epoch.to_string()),
-        ("RAFTGRID_ENDPOINTS", endpoints.join(",")),
-    ];
-    variables.extend(own.map(|(key, value)| (key.to_owned(), value)));
 }

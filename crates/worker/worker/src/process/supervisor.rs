@@ -14,7 +14,8 @@ use rustix::io::retry_on_intr;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 
 use super::control::{Control, Orders};
-use super::failure_reason::{ReasonParser, exception_in};
+use super::failure_reason::{Diagnosis, ReasonParser, exception_in};
+use super::hang_watch::HangWatch;
 use super::members;
 use super::orphans::{self, Tag};
 use super::output::Tail;
@@ -49,8 +50,8 @@ pub(super) struct Supervisor<'a> {
 pub(super) struct Ended {
     pub(super) status: ExitStatus,
     pub(super) stdout: String,
-    /// The reason found in stderr.
-    pub(super) reason: Option<String>,
+    /// What stderr says of a failure.
+    pub(super) diagnosis: Diagnosis,
     /// Whether all processes of the attempt are dead.
     pub(super) all_dead: bool,
     /// The bytes in use, if they were above `memory_limit`.
@@ -68,7 +69,7 @@ impl Ended {
 }
 
 impl Supervisor<'_> {
-    pub(super) fn wait(&self, mut child: Child) -> io::Result<Ended> {
+    pub(super) fn wait(&self, mut child: Child, hangs: Option<HangWatch<'_>>) -> io::Result<Ended> {
         let stdout = child.stdout.take().map(|pipe| {
             let tail = Tail::new(STDOUT_TAIL_BYTES_MAX);
             self.follow(pipe, self.logs_stdout, tail, Tail::push, |tail| tail.text())
@@ -80,7 +81,7 @@ impl Supervisor<'_> {
                 true,
                 ReasonParser::default(),
                 ReasonParser::push,
-                ReasonParser::finish,
+                ReasonParser::diagnose,
             )
         });
         let leader = Pid::from_child(&child);
@@ -100,7 +101,7 @@ impl Supervisor<'_> {
                 }
                 self.control.note_end_of_leader();
             });
-            self.watch(leader)
+            self.watch(leader, hangs)
         });
         if let Some(meter) = self.meter {
             // The leader is a zombie, and still has its times.
@@ -110,12 +111,13 @@ impl Supervisor<'_> {
         let status = child.wait()?;
         let all_dead = orphans::kill_attempt(self.tag);
         let stdout = take(stdout).unwrap_or_default();
-        let reason = take(stderr).flatten().or_else(|| exception_in(&stdout));
-        Ok(Ended { status, stdout, reason, all_dead, memory_used })
+        let mut diagnosis = take(stderr).unwrap_or_default();
+        diagnosis.said = diagnosis.said.or_else(|| exception_in(&stdout));
+        Ok(Ended { status, stdout, diagnosis, all_dead, memory_used })
     }
 
     /// Returns when the leader has ended. After SIGTERM, it also waits for the other processes.
-    fn watch(&self, leader: Pid) -> Option<u64> {
+    fn watch(&self, leader: Pid, mut hangs: Option<HangWatch<'_>>) -> Option<u64> {
         let mut seen = Orders::default();
         let mut termination = None;
         let mut memory_used = None;
@@ -160,6 +162,7 @@ impl Supervisor<'_> {
                 {
                     meter.add_processes(members::cpu_ms(&pids), Some(members::memory_bytes(&pids)));
                 }
+                hangs.iter_mut().for_each(|watch| watch.look(&pids, orders.is_frozen));
                 pipes.add(pids);
             }
             if let Some(used) =

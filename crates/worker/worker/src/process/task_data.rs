@@ -146,26 +146,25 @@ impl TorchrunWorkload {
     }
 
     /// Returns the command line for a task with a checkpoint folder. Each node gets its rank in the
-    /// gang, and torchrun restarts nothing by itself, because that would skip the restore.
+    /// gang, and the `launcher` restarts nothing by itself, because that would skip the restore.
     pub(crate) fn argv_with_fixed_ranks(
         &self,
         mut python: Vec<String>,
+        launcher: &Path,
         place: &Place,
         port: u16,
     ) -> Vec<String> {
-        let torchrun = [
-            "-m".to_owned(),
-            "torch.distributed.run".to_owned(),
-            format!("--nnodes={}", place.world_size),
-            format!("--nproc-per-node={}", self.nproc_per_node),
-            format!("--node-rank={}", place.rank),
-            format!("--master-addr={}", place.master_address),
-            format!("--master-port={port}"),
-            "--max-restarts=0".to_owned(),
-            // Otherwise torchrun takes a script's --r for an abbreviation of its own options.
-            "--".to_owned(),
+        // The launcher needs none of the task's packages or paths.
+        let words = [
+            "-IS".to_owned(),
+            launcher.display().to_string(),
+            place.world_size.to_string(),
+            place.rank.to_string(),
+            self.nproc_per_node.to_string(),
+            place.master_address.clone(),
+            port.to_string(),
         ];
-        python.splice(1..1, torchrun);
+        python.splice(1..1, words);
         python
     }
 }

@@ -8,6 +8,7 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use super::orphans::Tag;
 use super::pipes::Pipes;
+use super::rank_files::LAUNCHER_PATH;
 use super::{container, members};
 
 /// Processes of container engines. They end with the container, and carry its output until then.
@@ -88,10 +89,21 @@ impl Termination {
             self.processes[at].is_signalled = true;
             // Fails if the process has just ended.
             let _ = kill_process(self.processes[at].pid, Signal::TERM);
+            if self.processes[at].command_line.contains(LAUNCHER_PATH) {
+                self.note_signalled_ranks(self.processes[at].pid);
+            }
         }
         self.pipes.drain(&alive, sink);
         self.release_container(&alive);
         !alive.is_empty()
+    }
+
+    /// Our launcher passes the signal only to its ranks, so the programs that they run are due.
+    fn note_signalled_ranks(&mut self, launcher: Pid) {
+        let ranks = self.processes.iter_mut().filter(|it| it.parent == launcher.as_raw_pid());
+        ranks
+            .filter(|it| !it.command_line.contains(LAUNCHER_PATH))
+            .for_each(|it| it.is_signalled = true);
     }
 
     /// Lets the first process of a container end if no other is left.

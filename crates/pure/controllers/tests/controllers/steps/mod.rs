@@ -3,6 +3,7 @@
 mod cluster;
 mod deadlines;
 mod endings;
+mod gangs;
 mod job_retention;
 mod jobs;
 mod leases;

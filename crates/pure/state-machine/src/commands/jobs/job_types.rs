@@ -1,6 +1,6 @@
 //! Types of jobs and tasks.
 
-pub(crate) use raftgrid_proto::task_types::{TRAIN, TRAINING};
+pub(crate) use raftgrid_proto::task_types::{TORCHRUN, TRAIN, TRAINING};
 
 use crate::error::Fault;
 use crate::reply::invalid;
@@ -9,8 +9,6 @@ use crate::reply::invalid;
 pub(crate) const COMMAND: &str = "command";
 /// Its tasks run a Python script.
 pub(crate) const PYTHON: &str = "python";
-/// Its tasks run torchrun.
-pub(crate) const TORCHRUN: &str = "torchrun";
 /// Its tasks are listed one by one, with dependencies.
 pub(crate) const DAG: &str = "dag";
 /// Types of tasks that aren't trainers.

@@ -4,13 +4,12 @@
 //! The evidence is weak, because the tasks may differ in their data. So only this job bars the
 //! node, and only for a while. `suspicion` cordons it when the tasks have completed elsewhere.
 
-use raftgrid_proto::v1::{AttemptEnd, BlackHole, JobRow, TaskRow};
+use raftgrid_proto::v1::{AttemptEnd, JobRow, TaskRow};
 
+use super::barred_nodes::{put, take};
 use crate::commands::jobs::{arrays, dag};
 use crate::error::Fault;
-use crate::limits::{
-    AT_ONCE_FACTOR, AVOIDED_MS, BARRED_AGAIN_MS, QUARANTINED_NODES_MAX, SUSPICIOUS_FAILURES_MAX,
-};
+use crate::limits::{AT_ONCE_FACTOR, AVOIDED_MS, BARRED_AGAIN_MS, SUSPICIOUS_FAILURES_MAX};
 use crate::machine::Machine;
 use crate::read;
 use crate::tables::{JobTable, TaskTable, is_over};
@@ -33,11 +32,7 @@ pub(super) fn count_failure(machine: &mut Machine<'_>, task: &TaskRow) -> Result
         let duration_ms = if hole.barred_until_ms == 0 { AVOIDED_MS } else { BARRED_AGAIN_MS };
         hole.barred_until_ms = machine.now_ms().saturating_add(duration_ms);
     }
-    if job.black_holes.len() >= QUARANTINED_NODES_MAX {
-        job.black_holes.remove(0);
-    }
-    job.black_holes.push(hole);
-    JobTable::put(machine, job);
+    put(machine, job, hole);
     if is_to_blame {
         others.into_iter().try_for_each(|other| refund(machine, other, node_id))?;
     }
@@ -59,11 +54,6 @@ fn job_of(machine: &Machine<'_>, task: &TaskRow) -> Result<Option<JobRow>, Fault
         return Ok(None);
     }
     Ok(Some(JobTable::get(machine, task.job_sequence)?))
-}
-
-fn take(job: &mut JobRow, node_id: &str) -> Option<BlackHole> {
-    let at = job.black_holes.iter().position(|hole| hole.node_id == node_id)?;
-    Some(job.black_holes.remove(at))
 }
 
 fn other_open_tasks(

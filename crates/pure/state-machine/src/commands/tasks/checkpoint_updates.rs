@@ -7,7 +7,7 @@ use raftgrid_proto::v1::{
     TaskRow, UpdateCheckpoints, UpdateCheckpointsResponse,
 };
 
-use super::{checkpoint_folders, lifecycle};
+use super::{checkpoint_folders, lifecycle, retries};
 use crate::commands::artifacts::snapshots;
 use crate::commands::lookup;
 use crate::error::{Fault, Handled};
@@ -89,6 +89,7 @@ fn commit(
     }
     let version = snapshots::add(machine, &owner, &task.get_task().principal, snapshot)?;
     if snapshot.has_new_checkpoint {
+        retries::give_back(machine, task, row, &snapshot.newest)?;
         checkpoint_folders::note_progress(row, task.open_epoch);
     }
     let keep_every = task.get_task().get_spec().get_checkpoints().keep_every;

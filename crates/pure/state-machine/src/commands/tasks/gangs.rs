@@ -13,9 +13,7 @@ use std::collections::BTreeMap;
 
 use protobuf::SingularPtrField;
 use raftgrid_proto::outputs;
-use raftgrid_proto::v1::{
-    Assign, GangFailure, GangPlace, JobRow, Node, Phase, TaskRow, TaskStatus,
-};
+use raftgrid_proto::v1::{Assign, GangFailure, GangPlace, JobRow, Phase, TaskRow, TaskStatus};
 
 use crate::commands::jobs::job_phase::{JobEnd, is_halted};
 use crate::commands::lookup;
@@ -25,6 +23,7 @@ use crate::read;
 use crate::reply::precondition;
 use crate::tables::{self, JobTable};
 use crate::text_limits::cut;
+use crate::versions::QUICK_RESTARTS;
 
 /// The places of the gang members that a command assigns, by the sequence of their tasks.
 pub(crate) type GangPlaces = BTreeMap<u64, GangPlace>;
@@ -62,7 +61,7 @@ pub(crate) fn place_gangs(
                 rank: rank as u32,
                 world_size,
                 master_node_id: master_node_id.clone(),
-                master_address: host(master.get_node()).to_owned(),
+                master_address: master.get_node().host().to_owned(),
                 generation,
                 ..GangPlace::default()
             };
@@ -70,20 +69,6 @@ pub(crate) fn place_gangs(
         }
     }
     Ok(places)
-}
-
-/// Returns the address without its port.
-fn host(node: &Node) -> &str {
-    let address = node.address.as_str();
-    match address.rsplit_once(':') {
-        Some((host, port))
-            if (!host.contains(':') || host.ends_with(']'))
-                && port.bytes().all(|byte| byte.is_ascii_digit()) =>
-        {
-            host.trim_start_matches('[').trim_end_matches(']')
-        }
-        _ => address,
-    }
 }
 
 fn check_complete(machine: &Machine<'_>, job_row: &JobRow, placed: usize) -> Result<(), Fault> {
@@ -169,8 +154,30 @@ pub(crate) fn keep_failure(
         task_sequence: member.sequence,
         reason: cut(reason),
         retryable,
+        is_consequence: machine.has_version(QUICK_RESTARTS),
         ..GangFailure::default()
     });
+    JobTable::put(machine, job_row);
+    Ok(true)
+}
+
+/// Records the error of a member's own program. The first such error replaces a kept failure that
+/// may only follow from it, such as a closed connection. Returns whether this is that error.
+pub(crate) fn note_own_error(
+    machine: &mut Machine<'_>,
+    member: &TaskRow,
+    error: &str,
+) -> Result<bool, Fault> {
+    if member.gang.is_none() || error.is_empty() {
+        return Ok(false);
+    }
+    let mut job_row = JobTable::get(machine, member.job_sequence)?;
+    let Some(failure) = job_row.gang_failure.as_mut().filter(|it| it.is_consequence) else {
+        return Ok(false);
+    };
+    failure.task_sequence = member.sequence;
+    failure.reason = cut(error);
+    failure.is_consequence = false;
     JobTable::put(machine, job_row);
     Ok(true)
 }

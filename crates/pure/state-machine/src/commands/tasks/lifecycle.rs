@@ -10,7 +10,7 @@ use raftgrid_proto::v1::{
 };
 
 use super::gangs::FailureCause;
-use super::{checkpoint_folders, dependencies, gangs};
+use super::{barred_nodes, checkpoint_folders, dependencies, gangs, retries};
 use crate::attempts;
 use crate::commands::jobs::{dag, job_end};
 use crate::error::Fault;
@@ -252,6 +252,10 @@ fn count_user_failure(
     } else {
         count_in_window(row.mut_retry_window(), total, machine.now_ms())
     };
+    // After progress, the node has the files of its rank, and has shown that it works.
+    if !retries::has_progressed(machine, row)? {
+        barred_nodes::blame_member(machine, row)?;
+    }
     let has_snapshot_to_try = checkpoint_folders::count_failure(machine, row)?;
     let spec = row.get_task().get_spec();
     let allowed = if spec.retries_given { spec.max_retries } else { MAX_RETRIES_DEFAULT };

@@ -12,7 +12,7 @@ use raftgrid_proto::v1::{
 };
 
 use super::lifecycle::{Interruption, complete, interrupt, stopped, user_failure};
-use super::{black_holes, launch, task_outputs};
+use super::{barred_nodes, black_holes, gangs, launch, retries, task_outputs};
 use crate::attempts;
 use crate::commands::access::groups;
 use crate::commands::cluster::suspicion;
@@ -24,7 +24,7 @@ use crate::machine::Machine;
 use crate::reply::{invalid, stale_lease};
 use crate::tables::JobTable;
 use crate::text_limits::{check_bytes, cut, hash_parts};
-use crate::versions::OWNERS_AND_RESULTS;
+use crate::versions::{OWNERS_AND_RESULTS, QUICK_RESTARTS};
 use crate::{read, views};
 
 /// Returns the digest of a report that was sent without one: a SHA-256 of the final status and the
@@ -203,13 +203,18 @@ fn record_failure(
     let has_run = !command.infrastructure || command.exit_code == exit_code::TRY_AGAIN;
     let is_node_fault = command.infrastructure || (is_black_hole && again);
     let free = is_node_fault && (may_run_twice || !has_run) && row.node_faults < NODE_FAILURES_FREE;
-    if free && !is_stopping {
+    let own_error = if machine.has_version(QUICK_RESTARTS) { &command.own_error } else { "" };
+    let is_cause = !is_stopping || gangs::note_own_error(machine, &row, own_error)?;
+    if free && is_cause {
         row.node_faults += 1;
+        barred_nodes::blame_member(machine, &row)?;
     }
-    if returned || free {
-        interrupt(machine, row, Interruption::GivenBack, command.backoff_ms, &reason)?;
+    let backoff_ms = retries::delay_ms(machine, &row, command.backoff_ms)?;
+    if returned || (free && (is_cause || !machine.has_version(QUICK_RESTARTS))) {
+        interrupt(machine, row, Interruption::GivenBack, backoff_ms, &reason)?;
     } else {
-        user_failure(machine, row, command.backoff_ms, &reason, again)?;
+        let row = user_failure(machine, row, backoff_ms, &reason, again)?;
+        gangs::note_own_error(machine, &row, own_error)?;
     }
     Ok(())
 }
@@ -218,6 +223,7 @@ pub(crate) fn expire(machine: &mut Machine<'_>, command: &ExpireLease) -> Handle
     let row = lookup::leased_task(machine, &command.task_id, command.epoch)?;
     let reason = if command.reason.is_empty() { "lease expired" } else { &command.reason };
     let kind = if command.give_up { Interruption::Fatal } else { Interruption::Lost };
-    interrupt(machine, row, kind, command.backoff_ms, reason)?;
+    let backoff_ms = retries::delay_ms(machine, &row, command.backoff_ms)?;
+    interrupt(machine, row, kind, backoff_ms, reason)?;
     Ok(machine.ok())
 }

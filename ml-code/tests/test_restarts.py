@@ -1,0 +1,121 @@
+"""Why and when a script for torchrun starts again, on real processes. Its ranks are puppets."""
+
+import json
+import shutil
+import signal
+from pathlib import Path
+
+import pytest
+from conftest import hide_environment
+from dev_cluster import wait_until
+from machines import Machines, require_mounts
+from test_checkpoint_folder import Puppets
+
+pytestmark = pytest.mark.processes
+
+RAISE = "import traceback\ntry: raise {}\nexcept Exception: traceback.print_exc()"
+
+
+class Ranks(Puppets):
+    def launch(self, *flags):
+        script = self.folder / "code/puppet.py"
+        script.parent.mkdir()
+        shutil.copy(Path(__file__).with_name("puppet.py"), script)
+        job = ["--name", self.name, "--nnodes=2", "--checkpoints=out", "--checkpoint-marker=DONE"]
+        self.grid.run("torchrun", "--detach", *job, *flags, script, self.folder)
+        return [self.ask(rank, "os.environ['RAFTGRID_NODE']") for rank in range(2)]
+
+    def save(self, step):
+        self.run(0, f"save('out/step-{step}/model.pt', {step}); write('out/step-{step}/DONE')")
+        self.wait_for(f"step-{step}")
+
+    def resumed_step(self):
+        self.attempt += 1
+        self.run(1, "")
+        return int(self.ask(0, "load(os.environ['RAFTGRID_CHECKPOINT'] + '/model.pt')"))
+
+    def train(self):
+        """Shows a rhythm, and then lets rank 1 wait in a function."""
+        for step in range(3):
+            self.save(step)
+            self.run(0, "time.sleep(2)")
+        self.run(1, "def read_batch(): time.sleep(1e6)")
+        self.send(1, "read_batch()")
+
+
+@pytest.fixture(scope="module")
+def machines(tmp_path_factory):
+    require_mounts()
+    folder = tmp_path_factory.mktemp("machines")
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        hide_environment(monkeypatch, folder)
+        made = Machines(folder, names="abc")
+    yield made
+    made.stop()
+
+
+@pytest.fixture
+def job(machines, tmp_path):
+    made = Ranks(machines.grid, tmp_path)
+    yield made
+    machines.grid.run("job", "cancel", made.name, check=False)
+
+
+def test_the_reason_is_the_first_cause_although_its_victim_ends_first(job):
+    nodes = job.launch("--set=task.max_retries=0")
+    job.run(1, RAISE.format("ValueError('row 17 has no label')"))
+    job.send(0, "raise RuntimeError('Connection closed by peer')")
+    job.grid.run("job", "wait", job.name, check=False)
+    assert f"on node {nodes[1]}: ValueError: row 17 has no label" in job.describe()["reason"]
+
+
+def test_a_crash_after_progress_keeps_its_nodes_and_costs_no_retry(job):
+    nodes = job.launch("--set=task.max_retries=1")
+    for step in range(3):
+        job.save(step)
+        job.send(1, "os.kill(os.getpid(), 9)")
+        assert job.resumed_step() == step
+        assert job.ask(1, "os.environ['RAFTGRID_NODE']") == nodes[1]
+
+
+def test_a_gang_leaves_a_node_on_which_it_fails_at_once(job):
+    first, bad = job.launch()
+    job.send(1, "sys.exit('no such device')")
+    job.attempt += 1
+    nodes = [job.ask(rank, "os.environ['RAFTGRID_NODE']") for rank in range(2)]
+    assert nodes[0] == first and bad not in nodes
+
+
+def test_a_notice_reaches_the_ranks_and_not_their_loaders(machines, job):
+    nodes = job.launch()
+    handler = "import signal; got = []; signal.signal(signal.SIGTERM, lambda *_: got.append(1))"
+    job.run(0, "loader = os.fork() or time.sleep(1e6)")
+    job.run(0, handler)
+    machines.processes[nodes[0]].send_signal(signal.SIGTERM)
+    job.run(0, "while not got: time.sleep(0.01)")
+    assert job.ask(0, "time.sleep(0.2) or os.waitpid(loader, os.WNOHANG)") == [0, 0]
+    job.send(0, "save('out/step-7/model.pt', 7); write('out/step-7/DONE'); sys.exit()")
+    assert job.resumed_step() == 7
+    machines.processes[nodes[0]].wait()
+    machines.start(nodes[0])
+
+
+@pytest.mark.campaign
+def test_a_hang_is_reported_with_its_stacks_and_then_restarts(job):
+    nodes = job.launch()
+    job.train()
+    job.send(0, "time.sleep(1e6)")
+    wait_until(lambda: job.describe()["hang"])
+    assert not job.describe()["hang"]["restarted"]
+    assert job.resumed_step() == 2
+    hang = job.describe()["hang"]
+    assert hang["restarted"] and "in read_batch" in hang["stacks"], json.dumps(hang)
+    assert all(f"rank {rank} on node {node}" in hang["stacks"] for rank, node in enumerate(nodes))
+
+
+@pytest.mark.campaign
+def test_ranks_that_wait_for_a_busy_one_do_not_hang(job):
+    job.launch()
+    job.train()
+    job.run(0, "end = time.time() + 90\nwhile time.time() < end: time.sleep(0.001)")
+    assert job.describe()["hang"] is None
