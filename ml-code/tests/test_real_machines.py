@@ -8,6 +8,7 @@ import zipfile
 
 import pytest
 from dev_cluster import wait_until
+from fake_nvml import DRIVER_NOT_LOADED, FakeNvml, card
 
 pytestmark = pytest.mark.processes
 
@@ -298,13 +299,8 @@ while not os.path.exists(sys.argv[1]):
 
 def test_a_task_shows_what_it_uses_and_its_group_is_charged(cluster, worker, tmp_path):
     grid = cluster(workers=1)
-    smi = """#!/bin/sh
-        case $1 in
-          *utilization*) printf 'GPU-a, 90, 1024\\nGPU-b, 50, 2048\\n' ;;
-          *) printf '0, GPU-a, Large, 49140\\n1, GPU-b, Large, 49140\\n' ;;
-        esac"""
-    write(tmp_path / "bin/nvidia-smi", smi).chmod(0o755)
-    worker(grid, "desk", PATH=f"{tmp_path}/bin:{os.environ['PATH']}")
+    cards = card("GPU-a", percent=90, used_mib=1024), card("GPU-b", percent=50, used_mib=2048)
+    worker(grid, "desk", **FakeNvml(tmp_path / "driver", *cards).variables)
     grid.run(
         "task",
         "run",
@@ -345,14 +341,10 @@ def test_a_worker_offers_the_gpus_that_it_was_given_when_their_driver_appears(
     cluster, worker, tmp_path
 ):
     grid = cluster(workers=1)
-    cards = tmp_path / "cards"
-    write(tmp_path / "bin/nvidia-smi", f"#!/bin/sh\ncat {cards}").chmod(0o755)
-    variables = {
-        "PATH": f"{tmp_path}/bin:{os.environ['PATH']}",
-        "CUDA_VISIBLE_DEVICES": "GPU-b,GPU-c",
-    }
+    driver = FakeNvml(tmp_path / "driver", error=DRIVER_NOT_LOADED)
+    variables = {**driver.variables, "CUDA_VISIBLE_DEVICES": "GPU-b,GPU-c"}
     worker(grid, "desk", "--memory", "1GiB", **variables)
-    cards.write_text("0, GPU-a, Large, 49140\n1, GPU-b, Small, 2048\n2, GPU-c, Large, 49140\n")
+    driver.set(card("GPU-a"), card("GPU-b", "Small", 2048), card("GPU-c"))
     task = ["--gpus", 1, "--require", "gpu_memory_bytes>=40GiB", "printenv", "CUDA_VISIBLE_DEVICES"]
     assert grid.run("task", "run", *task).stdout == "GPU-c\n"
     assert grid.json("node", "describe", "desk")["memory_bytes"] == 1 << 30

@@ -105,7 +105,7 @@ pub(crate) enum Command {
     /// Replicated keys and values: put, get, watch, ls, rm
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Kv(Kv),
-    /// Worker machines: ls, describe, drain, cordon, uncordon, invite
+    /// Worker machines: ls, describe, drain, cordon, uncordon, clear, invite
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Node(Node),
     /// Replicas of the control plane: ls, invite, rm, replace, …

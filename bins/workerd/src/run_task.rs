@@ -14,7 +14,8 @@ pub(crate) const COMMAND: &str = "run-task";
 const USAGE: &str = "usage: workerd run-task --parent PID --tag TAG [--cgroup DIR] [--user U:G] \
     [--sandbox METHOD ROLE [(--hide | --read | --write) PATH]...] \
     (exec -- PROGRAM [ARGUMENTS] | matmul N SEED)
-       workerd run-task reaper GENERATION FOLDER";
+       workerd run-task reaper GENERATION FOLDER
+       workerd run-task gpus";
 
 /// Runs in the child process with the arguments after `run-task`. Returns its exit code, unless it
 /// became another program.
@@ -24,6 +25,9 @@ pub(crate) fn run(words: &[String]) -> i32 {
         && let Ok(generation) = generation.parse()
     {
         return run_reaper(Path::new(folder), generation);
+    }
+    if words == ["gpus"] {
+        return raftgrid_worker::print_survey();
     }
     match parse(words) {
         Some((parent, tag, confinement, what)) => run_task(parent, tag, &confinement, &what),

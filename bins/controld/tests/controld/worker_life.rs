@@ -1,7 +1,6 @@
 //! Workers of a real cluster: their problems are reported, a notice drains them, and keys
 //! survive failures.
 
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use crate::harness::{Child, Cluster, wait_for};
@@ -89,43 +88,6 @@ fn a_worker_with_a_problem_reports_it_and_gets_no_tasks_until_it_is_solved() {
     std::fs::rename(&aside, &dir).expect("ours");
     node_with(&cluster, "w1", "healthy");
     task_with(&cluster, "waits", "completed");
-}
-
-#[test]
-fn gpus_are_read_from_nvidia_smi_and_a_missing_one_is_a_problem() {
-    let cluster = Cluster::start(1, &[]);
-    let folder = cluster.dir.path().join("bin");
-    std::fs::create_dir(&folder).expect("writable");
-    let program_path = folder.join("nvidia-smi");
-    let lines = folder.join("lines");
-    write(&lines, "0, NVIDIA H100, 81559\n1, NVIDIA H100, 81559\n");
-    // The program prints a file, so the test can change its output at once.
-    write(&program_path, &format!("#!/bin/sh\ncat {}\n", lines.display()));
-    std::fs::set_permissions(&program_path, std::fs::Permissions::from_mode(0o755)).expect("ours");
-    let mut command = cluster.worker_command("w1");
-    command
-        .env("PATH", format!("{}:{}", folder.display(), std::env::var("PATH").unwrap_or_default()));
-    let _worker = cluster.spawn("w1", &mut command);
-    let node = node_with(&cluster, "w1", "healthy");
-    let gpu = serde_json::json!({
-        "id": "1",
-        "model": "NVIDIA H100",
-        "memory_bytes": 81_559_u64 << 20,
-        "is_taken": false,
-    });
-    assert_eq!(node["gpus"][1], gpu);
-    let data = r#"{"argv":["sh","-c","echo $CUDA_VISIBLE_DEVICES"]}"#;
-    let done = json(&cluster, &["task", "run", "--type", "command", "--gpus", "2", "--data", data])
-        .to_string();
-    assert!(done.contains("0,1"), "{done}");
-    write(&lines, "0, NVIDIA H100, 81559\n");
-    node_with(&cluster, "w1", "unhealthy");
-    let problem = wait_for("the problem", || {
-        self::node(&cluster, "w1")
-            .and_then(|node| node["problem"].as_str().map(str::to_owned))
-            .filter(|it| !it.is_empty())
-    });
-    assert_eq!(problem, "GPU 1 is gone");
 }
 
 #[test]

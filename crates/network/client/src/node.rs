@@ -1,5 +1,5 @@
 use raftgrid_proto::v1::*;
-use raftgrid_rpc::methods::{DRAIN_NODE, LIST_NODES, SET_MAINTENANCE};
+use raftgrid_rpc::methods::{CLEAR_GPU_FAULTS, DRAIN_NODE, LIST_NODES, SET_MAINTENANCE};
 
 use crate::call::Client;
 use crate::error::ClientError;
@@ -29,6 +29,12 @@ impl Client {
         let request =
             DrainNodeRequest { node_id: node_id.to_owned(), eligibility, ..Default::default() };
         Ok(self.call(&DRAIN_NODE, &request, self.config().timeout)?.take_node())
+    }
+
+    /// Forgets the faults of a node's GPUs. One that the driver still reports comes back.
+    pub fn clear_gpu_faults(&self, node_id: &str) -> Result<Node, ClientError> {
+        let request = ClearGpuFaultsRequest { node_id: node_id.to_owned(), ..Default::default() };
+        Ok(self.call(&CLEAR_GPU_FAULTS, &request, self.config().timeout)?.take_node())
     }
 
     /// Starts the maintenance of a node, which drains it, or ends it if `off` is set. It ends by

@@ -116,6 +116,8 @@ methods! {
 
     SET_MAINTENANCE [Operate, audited]: Unary "/raftgrid.v1.NodeService/SetMaintenance"
         (SetMaintenanceRequest) -> SetMaintenanceResponse;
+    CLEAR_GPU_FAULTS [Operate, audited]: Unary "/raftgrid.v1.NodeService/ClearGpuFaults"
+        (ClearGpuFaultsRequest) -> ClearGpuFaultsResponse;
 
     GET_MODEL [Read]: ServerStreaming "/raftgrid.v1.MLWorkerService/GetModel"
         (ModelRequest) -> ModelChunk, "/api.MLWorkerService/GetModel";

@@ -22,6 +22,7 @@ mod deadlocks;
 mod dependents;
 mod drains;
 mod gangs;
+mod gpu_health;
 mod jitter;
 mod job_retention;
 mod jobs;

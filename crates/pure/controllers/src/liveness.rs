@@ -17,6 +17,7 @@ use raftgrid_proto::v1::{
 use raftgrid_state_machine::predicates::{is_unresponsive, overtaken};
 
 use crate::config::Config;
+use crate::gpu_health;
 use crate::leases::Leases;
 use crate::limits::{
     BURSTING_INTERVAL_MS_MIN, GONE_AFTER_MS, HEARTBEAT_BURST_MS, IDLE_HEARTBEAT_MS_PER_NODE,
@@ -318,6 +319,7 @@ impl Liveness {
         if pending.heartbeat.node.as_ref().is_some_and(|node| node.gpus.len() > known_gpus) {
             register(context.view, outbox, &pending.heartbeat);
         }
+        gpu_health::report_changes(context.view, outbox, &pending.heartbeat);
         let idle =
             pending.heartbeat.held.is_empty() && context.view.leases_of_node(node_id).is_empty();
         let config = context.config;
@@ -539,6 +541,7 @@ fn register(view: &View, outbox: &mut Outbox, heartbeat: &Heartbeat) {
     let mut register = RegisterNode {
         boot_nonce: heartbeat.boot_nonce,
         generation: heartbeat.generation,
+        gpu_problems: heartbeat.gpu_problems.clone().into(),
         ..RegisterNode::default()
     };
     register.set_node(node);

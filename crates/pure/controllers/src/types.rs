@@ -1,6 +1,6 @@
 //! The inputs and actions of a step, and the settings of the leader's controllers.
 
-use raftgrid_proto::v1::{Activity, Command, CommandReply, CommitModel, Neighbor};
+use raftgrid_proto::v1::{Activity, Command, CommandReply, CommitModel, GpuProblem, Neighbor};
 use raftgrid_state_machine::OverQuota;
 
 /// Milliseconds on the leader's monotonic clock. Only differences are meaningful.
@@ -44,6 +44,8 @@ pub struct Heartbeat {
     pub silent_nodes: Vec<String>,
     /// Of its running members of gangs.
     pub activities: Vec<Activity>,
+    /// Its other GPUs have none.
+    pub gpu_problems: Vec<GpuProblem>,
 }
 
 /// The answer to a heartbeat. The leader sends it only after a read index that began after the

@@ -9,6 +9,7 @@ pub mod checkpoints;
 pub mod erasure_code;
 pub mod exit_code;
 pub mod goodput;
+mod gpus;
 pub mod groups;
 mod hosts;
 pub mod inputs;

@@ -21,25 +21,34 @@ pub(crate) fn count_suitable(task: &Task, node: &Node) -> Option<u64> {
     constraints(task, node).next().map(|_| suitable(task, node).count() as u64)
 }
 
-/// Returns how many suitable cards are free, or `None` if the task takes any.
+fn usable<'a>(task: &'a Task, node: &'a Node) -> impl Iterator<Item = &'a Gpu> {
+    suitable(task, node).filter(|gpu| gpu.problem().is_none())
+}
+
+/// Returns how many suitable cards are free and have no problem, or `None` if the task can take
+/// any card.
 ///
 /// The planner changes only the number in `allocated`. What it adds or removes counts as suitable.
 pub(crate) fn count_free(task: &Task, node: &Node) -> Option<u64> {
-    let all = count_suitable(task, node)?;
-    let free = suitable(task, node).filter(|gpu| !gpu.is_taken).count() as u64;
+    let has_problems = node.gpus.iter().any(|gpu| gpu.problem().is_some());
+    if !has_problems && constraints(task, node).next().is_none() {
+        return None;
+    }
+    let all = usable(task, node).count() as u64;
+    let free = usable(task, node).filter(|gpu| !gpu.is_taken).count() as u64;
     let taken = node.gpus.iter().filter(|gpu| gpu.is_taken).count() as u64;
     Some((free + taken).saturating_sub(node.get_allocated().gpus.into()).min(all))
 }
 
 /// Returns the ids of the cards for a new attempt. The smallest come first, so that large ones stay
-/// free.
-pub(crate) fn choose(task: &Task, node: &Node) -> Vec<String> {
-    let mut free: Vec<&Gpu> = suitable(task, node).filter(|gpu| !gpu.is_taken).collect();
+/// free. The ranks of a job wait for the slowest card, so one model is better than a mix.
+pub(crate) fn choose(task: &Task, node: &Node, prefers_one_model: bool) -> Vec<String> {
+    let wanted = task.get_spec().get_resources().gpus as usize;
+    let mut free: Vec<&Gpu> = usable(task, node).filter(|gpu| !gpu.is_taken).collect();
     free.sort_by_key(|gpu| gpu.memory_bytes);
-    free.iter()
-        .take(task.get_spec().get_resources().gpus as usize)
-        .map(|gpu| gpu.id.clone())
-        .collect()
+    let like = |gpu: &&Gpu| Vec::from_iter(free.iter().copied().filter(|it| it.model == gpu.model));
+    let equal = free.iter().map(like).find(|cards| prefers_one_model && cards.len() >= wanted);
+    equal.unwrap_or(free).iter().take(wanted).map(|gpu| gpu.id.clone()).collect()
 }
 
 /// Marks the cards with these ids as taken or free.

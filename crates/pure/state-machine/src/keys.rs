@@ -73,6 +73,12 @@ pub fn node(node_id: &str) -> Vec<u8> {
     node_id.as_bytes().to_vec()
 }
 
+/// Key in `GpuFault`. A UUID names a card in any node, and a number only in its own.
+pub fn gpu(node_id: &str, gpu_id: &str) -> Vec<u8> {
+    let key = if gpu_id.starts_with("GPU-") { gpu_id } else { &format!("{node_id}/{gpu_id}") };
+    key.as_bytes().to_vec()
+}
+
 /// Prefix of a node's tasks in `TaskByNode`. It begins with the length of the id, so that no prefix
 /// begins with another one.
 pub fn node_tasks(node_id: &str) -> Vec<u8> {

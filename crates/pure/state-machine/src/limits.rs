@@ -344,6 +344,8 @@ pub(crate) const SECRET_OVERHEAD_BYTES: usize = 64;
 pub(crate) const PINS_BYTES_MAX: usize = 128 << 10;
 /// A node is avoided when so many tasks in a row have failed there and completed on another node.
 pub const SUSPICIOUS_FAILURES_MAX: u32 = 5;
+/// Faults of GPUs that the cluster remembers. A further one lasts only while it is reported.
+pub const GPU_FAULTS_MAX: usize = 4_096;
 /// An attempt has failed at once if a task of its job has run so many times as long elsewhere.
 pub(crate) const AT_ONCE_FACTOR: u64 = 3;
 /// How long it is avoided, in milliseconds.

@@ -119,10 +119,12 @@ pub enum Table {
     ChunkByDigest = 51,
     /// (holder, chunk id) → nothing.
     Hold = 52,
+    /// `keys::gpu` → the fault of that card, as text. It outlives the row of its node.
+    GpuFault = 53,
 }
 
 /// All tables, by number.
-pub const TABLES: [Table; 51] = [
+pub const TABLES: [Table; 52] = [
     Table::Meta,
     Table::Task,
     Table::TaskById,
@@ -174,6 +176,7 @@ pub const TABLES: [Table; 51] = [
     Table::LogPiece,
     Table::ChunkByDigest,
     Table::Hold,
+    Table::GpuFault,
 ];
 
 impl From<Table> for u8 {

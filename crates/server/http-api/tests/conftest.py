@@ -2,6 +2,7 @@
 
 import json
 import os
+import runpy
 import shutil
 import socket
 import subprocess
@@ -18,17 +19,9 @@ from playwright.sync_api import expect, sync_playwright
 BIN = Path(os.environ["RAFTGRID_BIN"])
 PYTHON = sys.executable
 SCRIPT = Path(__file__).parent / "train.py"
+FAKE_NVML = Path(__file__).resolve().parents[4] / "ml-code/tests/fake_nvml.py"
 # Only a failing test waits this long.
 TIMEOUT_S = 60
-
-NVIDIA_SMI = """#!/bin/sh
-for card in 0 1 2 3; do
-  case $1 in
-    *utilization*) echo "GPU-$card, 80, 2048" ;;
-    *) echo "$card, GPU-$card, A100, 81920" ;;
-  esac
-done
-"""
 
 expect.set_options(timeout=TIMEOUT_S * 1000)
 
@@ -160,12 +153,13 @@ def gpu_worker(cluster, tmp_path):
     ]
     command += ["--memory", "1GiB", "--preset", "local", "--http-addr", "off"]
     command += ["--advertise-addr", "127.0.0.1"]
-    (programs := tmp_path / "programs").mkdir()
-    (programs / "nvidia-smi").write_text(NVIDIA_SMI)
-    (programs / "nvidia-smi").chmod(0o755)
-    with subprocess.Popen(
-        command, env={**cluster.environment, "PATH": f"{programs}:{os.environ['PATH']}"}
-    ) as worker:
+    fake_nvml = runpy.run_path(FAKE_NVML)
+    cards = [
+        fake_nvml["card"](f"GPU-{index}", "A100", 81920, percent=80, used_mib=2048)
+        for index in range(4)
+    ]
+    driver = fake_nvml["FakeNvml"](tmp_path / "driver", *cards)
+    with subprocess.Popen(command, env={**cluster.environment, **driver.variables}) as worker:
         try:
             yield worker
         finally:

@@ -45,8 +45,10 @@ pub struct WorkerConfig {
     pub endpoints: Vec<String>,
     /// GPUs for tasks, as of the start. Each is used by one attempt at a time.
     pub gpus: Vec<Gpu>,
-    /// The machine has nvidia-smi, so health checks look for GPUs again.
+    /// They aren't simulated, so health checks ask the driver.
     pub gpus_are_real: bool,
+    /// The machine had NVML at the start.
+    pub has_gpu_library: bool,
     /// The machine has GPUs, but their driver failed at the start.
     pub has_broken_gpus: bool,
     /// Numbers or UUIDs of the GPUs that the worker may use. `None`: what its environment says.
@@ -127,6 +129,7 @@ impl WorkerConfig {
             endpoints: Vec::new(),
             gpus: Vec::new(),
             gpus_are_real: false,
+            has_gpu_library: false,
             has_broken_gpus: false,
             allowed_gpus: None,
             cpu_milli: None,

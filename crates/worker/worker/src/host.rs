@@ -29,7 +29,6 @@ use crate::files::venvs::Venvs;
 use crate::files::{disk, folders};
 use crate::generation;
 use crate::limits::{CLEANUP_EVERY_MS, FIND_OWNERS_EVERY_MS, LABEL_VALUE_CHARS};
-use crate::machine::gpu_pool::GpuPool;
 use crate::machine::group_users::GroupUsers;
 use crate::machine::task_user;
 use crate::process::attempt;
@@ -216,7 +215,6 @@ impl ProcessHost {
         }
         let reaper = start_reaper(&config, &notes_folder, dir.generation(), logger);
         let shared = Shared {
-            gpus: GpuPool::default(),
             inputs,
             caches_folder,
             running: Mutex::default(),

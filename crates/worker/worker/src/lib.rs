@@ -64,6 +64,7 @@ pub use host::{HostError, WorkerDir};
 pub use machine::gpus::look_at_gpus;
 pub use machine::interpreter::{Interpreter, UnusablePython, look_at_python};
 pub use machine::notices::{Notices, watch_notices};
+pub use machine::nvml::print_survey;
 pub use machine::task_user::{TaskUser, TaskUserError};
 pub use monitor::Monitor;
 pub use runtime::{Worker, WorkerEnd};

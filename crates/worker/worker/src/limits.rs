@@ -79,7 +79,7 @@ pub const INPUTS_MAX: usize = 64;
 /// may lag behind the one that assigned the task.
 pub const INPUT_MISSING_MS: u64 = 10_000;
 
-/// Timeout of nvidia-smi, in milliseconds.
+/// Timeout of a question to the driver of the GPUs, in milliseconds.
 pub const GPU_PROBE_MS: u64 = 10_000;
 /// How long an attempt waits for GPUs of an attempt that is ending, in milliseconds.
 pub const GPU_WAIT_MS: u64 = 10_000;

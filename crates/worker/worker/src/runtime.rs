@@ -20,6 +20,7 @@ use crate::control_plane::{ControlPlane, ControlPlaneError};
 use crate::executor::{Answer, Executor, Input, LeaseId, Output, Report, Settings};
 use crate::host::{Host, HostError, ProcessHost, WorkerDir};
 use crate::limits::{CALL_THREADS, CALL_TIMEOUT_MS, EVENTS_MAX};
+use crate::machine::gpu_health::GpuHealth;
 use crate::machine::health::Checks;
 use crate::machine::node::{Usage, describe};
 use crate::monitor::Monitor;
@@ -368,7 +369,8 @@ impl MainLoop {
         request.set_problem(self.checks.problem(&self.logger));
         self.monitor.set_problem(request.get_problem());
         // The leader doesn't confirm that it has the new GPUs, so each heartbeat repeats them.
-        let gpus = self.checks.gpus();
+        let GpuHealth { gpus, problems, .. } = self.table.gpus.health.lock().clone();
+        request.gpu_problems = problems.into();
         if with_description || gpus.len() > self.config.gpus.len() {
             request.set_node(describe(&self.config, &gpus));
         }

@@ -25,7 +25,6 @@ use crate::files::left_files::LeftFiles;
 use crate::files::venvs::Venvs;
 use crate::files::workspace;
 use crate::machine::cgroup::{self, Cgroup, Cgroups};
-use crate::machine::gpu_pool::GpuPool;
 use crate::machine::group_users::GroupUsers;
 use crate::machine::task_user::TaskUser;
 use crate::process::environment::{Variables, activate, inherited};
@@ -40,7 +39,6 @@ pub(crate) struct Shared {
     pub(crate) control_plane: Arc<dyn ControlPlane>,
     pub(crate) table: Arc<TaskTable>,
     pub(crate) bundles: Bundles,
-    pub(crate) gpus: GpuPool,
     pub(crate) venvs: Venvs,
     pub(crate) inputs: Inputs,
     pub(crate) logger: Logger,

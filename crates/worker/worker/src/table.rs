@@ -13,6 +13,7 @@ use sha2::{Digest, Sha256};
 
 use crate::executor::LeaseId;
 use crate::holder::Holder;
+use crate::machine::gpu_pool::GpuPool;
 use crate::meter::Meter;
 use crate::parallel::SharedFile;
 use crate::peers::Shelves;
@@ -194,6 +195,7 @@ pub struct TaskTable {
     /// The queue of all attempts' chunks.
     pub transfers: Arc<Transfers>,
     pub shelves: Shelves,
+    pub(crate) gpus: GpuPool,
 }
 
 impl TaskTable {

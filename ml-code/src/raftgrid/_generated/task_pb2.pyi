@@ -333,7 +333,7 @@ class LogChunk(_message.Message):
     def __init__(self, offset: _Optional[int] = ..., data: _Optional[bytes] = ..., truncated: bool = ..., lease_epoch: _Optional[int] = ..., attempt: _Optional[int] = ...) -> None: ...
 
 class HeartbeatRequest(_message.Message):
-    __slots__ = ("node_id", "cpu_usage", "memory_usage", "active_tasks", "boot_nonce", "incarnation", "held", "node", "problem", "generation", "measurements", "probe_port", "silent_nodes", "activities")
+    __slots__ = ("node_id", "cpu_usage", "memory_usage", "active_tasks", "boot_nonce", "incarnation", "held", "node", "problem", "generation", "measurements", "probe_port", "silent_nodes", "activities", "gpu_problems")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     CPU_USAGE_FIELD_NUMBER: _ClassVar[int]
     MEMORY_USAGE_FIELD_NUMBER: _ClassVar[int]
@@ -348,6 +348,7 @@ class HeartbeatRequest(_message.Message):
     PROBE_PORT_FIELD_NUMBER: _ClassVar[int]
     SILENT_NODES_FIELD_NUMBER: _ClassVar[int]
     ACTIVITIES_FIELD_NUMBER: _ClassVar[int]
+    GPU_PROBLEMS_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     cpu_usage: float
     memory_usage: float
@@ -362,7 +363,8 @@ class HeartbeatRequest(_message.Message):
     probe_port: int
     silent_nodes: _containers.RepeatedScalarFieldContainer[str]
     activities: _containers.RepeatedCompositeFieldContainer[Activity]
-    def __init__(self, node_id: _Optional[str] = ..., cpu_usage: _Optional[float] = ..., memory_usage: _Optional[float] = ..., active_tasks: _Optional[int] = ..., boot_nonce: _Optional[int] = ..., incarnation: _Optional[int] = ..., held: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., node: _Optional[_Union[_types_pb2.Node, _Mapping]] = ..., problem: _Optional[str] = ..., generation: _Optional[int] = ..., measurements: _Optional[_Iterable[_Union[_types_pb2.Measurement, _Mapping]]] = ..., probe_port: _Optional[int] = ..., silent_nodes: _Optional[_Iterable[str]] = ..., activities: _Optional[_Iterable[_Union[Activity, _Mapping]]] = ...) -> None: ...
+    gpu_problems: _containers.RepeatedCompositeFieldContainer[_types_pb2.GpuProblem]
+    def __init__(self, node_id: _Optional[str] = ..., cpu_usage: _Optional[float] = ..., memory_usage: _Optional[float] = ..., active_tasks: _Optional[int] = ..., boot_nonce: _Optional[int] = ..., incarnation: _Optional[int] = ..., held: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., node: _Optional[_Union[_types_pb2.Node, _Mapping]] = ..., problem: _Optional[str] = ..., generation: _Optional[int] = ..., measurements: _Optional[_Iterable[_Union[_types_pb2.Measurement, _Mapping]]] = ..., probe_port: _Optional[int] = ..., silent_nodes: _Optional[_Iterable[str]] = ..., activities: _Optional[_Iterable[_Union[Activity, _Mapping]]] = ..., gpu_problems: _Optional[_Iterable[_Union[_types_pb2.GpuProblem, _Mapping]]] = ...) -> None: ...
 
 class Neighbor(_message.Message):
     __slots__ = ("node_id", "host", "probe_port")
@@ -637,6 +639,18 @@ class DrainNodeRequest(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., eligibility: _Optional[_Union[_types_pb2.Eligibility, str]] = ...) -> None: ...
 
 class DrainNodeResponse(_message.Message):
+    __slots__ = ("node",)
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    node: _types_pb2.Node
+    def __init__(self, node: _Optional[_Union[_types_pb2.Node, _Mapping]] = ...) -> None: ...
+
+class ClearGpuFaultsRequest(_message.Message):
+    __slots__ = ("node_id",)
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    node_id: str
+    def __init__(self, node_id: _Optional[str] = ...) -> None: ...
+
+class ClearGpuFaultsResponse(_message.Message):
     __slots__ = ("node",)
     NODE_FIELD_NUMBER: _ClassVar[int]
     node: _types_pb2.Node

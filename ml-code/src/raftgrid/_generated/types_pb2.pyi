@@ -464,16 +464,30 @@ class Measurement(_message.Message):
     def __init__(self, task_id: _Optional[str] = ..., epoch: _Optional[int] = ..., cpu_ms: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., memory_peak_bytes: _Optional[int] = ..., gpu_samples: _Optional[int] = ..., gpu_percent: _Optional[int] = ..., gpu_mean_percent: _Optional[int] = ..., gpu_memory_bytes: _Optional[int] = ..., gpu_memory_peak_bytes: _Optional[int] = ...) -> None: ...
 
 class Gpu(_message.Message):
-    __slots__ = ("model", "memory_bytes", "id", "is_taken")
+    __slots__ = ("model", "memory_bytes", "id", "is_taken", "fault", "obstacle")
     MODEL_FIELD_NUMBER: _ClassVar[int]
     MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     IS_TAKEN_FIELD_NUMBER: _ClassVar[int]
+    FAULT_FIELD_NUMBER: _ClassVar[int]
+    OBSTACLE_FIELD_NUMBER: _ClassVar[int]
     model: str
     memory_bytes: int
     id: str
     is_taken: bool
-    def __init__(self, model: _Optional[str] = ..., memory_bytes: _Optional[int] = ..., id: _Optional[str] = ..., is_taken: bool = ...) -> None: ...
+    fault: str
+    obstacle: str
+    def __init__(self, model: _Optional[str] = ..., memory_bytes: _Optional[int] = ..., id: _Optional[str] = ..., is_taken: bool = ..., fault: _Optional[str] = ..., obstacle: _Optional[str] = ...) -> None: ...
+
+class GpuProblem(_message.Message):
+    __slots__ = ("id", "fault", "obstacle")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    FAULT_FIELD_NUMBER: _ClassVar[int]
+    OBSTACLE_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    fault: str
+    obstacle: str
+    def __init__(self, id: _Optional[str] = ..., fault: _Optional[str] = ..., obstacle: _Optional[str] = ...) -> None: ...
 
 class Node(_message.Message):
     __slots__ = ("node_id", "address", "cloud_provider", "region", "status", "last_heartbeat", "cpu_usage", "memory_usage", "active_tasks", "labels", "capacity", "allocated", "eligibility", "incarnation", "version", "gpus", "unable", "arch", "os", "maintenance_until_ms", "problem", "task_types", "legacy", "groups", "accepted_groups", "container_engine", "stop_grace_ms", "suspicious_failures", "measurements", "has_broken_gpus")

@@ -32,7 +32,7 @@ const ALLOWED: &[(&str, &str, &str)] = &[
     ),
     ("NodeService", "worker admin", "UpdateCheckpoints FindOwners"),
     ("NodeService", READERS, "ListNodes"),
-    ("NodeService", OPERATORS, "DrainNode SetMaintenance"),
+    ("NodeService", OPERATORS, "ClearGpuFaults DrainNode SetMaintenance"),
     ("MLWorkerService", READERS, "GetModel"),
     ("MLWorkerService", "task admin", "SendGradients InitModel NextShards RejectState AwaitPace"),
     ("MLWorkerService", "task admin", "OfferGradient CompareGradient CommitState"),

@@ -168,6 +168,7 @@ impl View {
             | Table::Checkpoints
             | Table::ChunkByDigest
             | Table::Hold
+            | Table::GpuFault
             | Table::LogPiece
             | Table::ArtifactByJob
             | Table::ArtifactReference

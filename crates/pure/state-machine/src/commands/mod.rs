@@ -53,7 +53,7 @@ pub fn minimum_version(kind: &Kind) -> u64 {
             crate::next_version::SINCE
         }
         Kind::write_log(_) => WHOLE_LOGS,
-        Kind::report_hang(_) => QUICK_RESTARTS,
+        Kind::report_hang(_) | Kind::report_gpus(_) | Kind::clear_gpu_faults(_) => QUICK_RESTARTS,
         Kind::add_fragment(_)
         | Kind::commit_tree(_)
         | Kind::share_artifact(_)
@@ -189,6 +189,8 @@ fn handle(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
         Kind::register_node(command) => cluster::nodes::register(machine, command),
         Kind::node_status_change(command) => cluster::nodes::change_status(machine, command),
         Kind::set_eligibility(command) => cluster::nodes::set_eligibility(machine, command),
+        Kind::report_gpus(command) => cluster::gpu_health::report(machine, command),
+        Kind::clear_gpu_faults(command) => cluster::gpu_health::clear(machine, command),
         Kind::deregister(command) => cluster::nodes::deregister(machine, command),
         Kind::load_report(command) => cluster::nodes::report_load(machine, command),
         Kind::submit_job(command) => jobs::submission::submit(machine, command),

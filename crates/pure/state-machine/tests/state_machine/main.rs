@@ -20,6 +20,7 @@ mod disputes;
 mod failures;
 mod feed;
 mod first_gpus;
+mod gpu_health;
 mod gpus;
 mod group_quotas;
 mod groups;

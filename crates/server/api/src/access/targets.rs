@@ -114,7 +114,8 @@ targets! {
     StartTaskRequest, ReportTaskResultRequest, WriteLogRequest, NextShardsRequest, PinRequest,
     UpdateCheckpointsRequest, GetSecretsRequest
         => |it| [attempt(&it.task_id, it.lease_epoch)];
-    DrainNodeRequest, SetMaintenanceRequest, JoinRequest => |it| [named("node", &it.node_id)];
+    ClearGpuFaultsRequest, DrainNodeRequest, SetMaintenanceRequest, JoinRequest =>
+        |it| [named("node", &it.node_id)];
 
     ModelRequest => |it| [
         given(&it.job_id).map(Target::Job),

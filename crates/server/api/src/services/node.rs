@@ -37,6 +37,7 @@ pub(crate) fn register(router: Router) -> Router {
         .unary(&methods::DRAIN_NODE, drain)
         .unary(&methods::DEREGISTER, deregister)
         .unary(&methods::SET_MAINTENANCE, set_maintenance)
+        .unary(&methods::CLEAR_GPU_FAULTS, clear_gpu_faults)
 }
 
 async fn heartbeat(
@@ -253,6 +254,20 @@ async fn drain(
     let node = views::get_node(&*view.rows, request.get_node_id())?
         .ok_or_else(|| not_found("node", request.get_node_id()))?;
     Ok(DrainNodeResponse { node: Some(node).into(), ..Default::default() })
+}
+
+async fn clear_gpu_faults(
+    core: Arc<Core>,
+    context: Context,
+    request: ClearGpuFaultsRequest,
+) -> Answer<ClearGpuFaultsResponse> {
+    let node_id = request.get_node_id();
+    validate::name("node_id", node_id)?;
+    let command = ClearGpuFaults { node_id: node_id.to_owned(), ..ClearGpuFaults::default() };
+    let reply = propose(&core, &context, "", Command_oneof_kind::clear_gpu_faults(command)).await?;
+    let view = read_at(&core, reply.get_position()).await?;
+    let node = views::get_node(&*view.rows, node_id)?.ok_or_else(|| not_found("node", node_id))?;
+    Ok(ClearGpuFaultsResponse { node: Some(node).into(), ..Default::default() })
 }
 
 async fn set_maintenance(

@@ -44,11 +44,15 @@ function gpuUse({ measurements = [] }) {
   return sampled.length > 0 && `${percent} % load, ${bytes(sum('gpuMemoryBytes'))} in use`;
 }
 
+const gpuProblems = ({ gpus = [] }) =>
+  gpus.filter((it) => it.fault || it.obstacle).map((it) => `${it.id}: ${it.fault || it.obstacle}`);
+
 const gpus = (node) =>
   node.capacity?.gpus
     ? [
         reserved(node, 'gpus'),
         detail(gpuModels(node).join(', ')),
+        detail(gpuProblems(node).join('; ')),
         detail(!isGone(node) && gpuUse(node)),
       ]
     : NONE;

@@ -6,7 +6,9 @@ use raftgrid_proto::limits::{
     GPUS_MAX, ID_BYTES_MAX, MEASUREMENTS_MAX, NEIGHBORS_MAX, RANK_STACK_BYTES_MAX, RANK_STACKS_MAX,
     REASON_BYTES_MAX,
 };
-use raftgrid_proto::v1::{Activity, HeartbeatRequest, HeartbeatResponse, Lease, RankStack};
+use raftgrid_proto::v1::{
+    Activity, GpuProblem, HeartbeatRequest, HeartbeatResponse, Lease, RankStack,
+};
 
 use crate::ports::CallError;
 
@@ -14,7 +16,9 @@ pub(super) fn to_heartbeat(request: HeartbeatRequest) -> Heartbeat {
     let measurements =
         request.measurements.into_iter().filter(|it| it.task_id.len() <= ID_BYTES_MAX);
     let silent_nodes = request.silent_nodes.into_iter().filter(|it| it.len() <= ID_BYTES_MAX);
+    let gpu_problems = request.gpu_problems.into_iter().filter(|it| it.id.len() <= ID_BYTES_MAX);
     Heartbeat {
+        gpu_problems: gpu_problems.take(GPUS_MAX as usize).map(shortened).collect(),
         probe_port: u16::try_from(request.probe_port).unwrap_or(0),
         silent_nodes: silent_nodes.take(NEIGHBORS_MAX).collect(),
         activities: request.activities.into_iter().take(MEASUREMENTS_MAX).map(limited).collect(),
@@ -37,6 +41,11 @@ fn limited(mut activity: Activity) -> Activity {
     };
     let stacks = activity.take_stacks().into_iter().filter(is_small).take(RANK_STACKS_MAX);
     Activity { stacks: stacks.collect(), ..activity }
+}
+
+fn shortened(mut problem: GpuProblem) -> GpuProblem {
+    let fault = truncated(problem.take_fault());
+    GpuProblem { fault, obstacle: truncated(problem.take_obstacle()), ..problem }
 }
 
 /// Cuts the text to the length that the state machine keeps. Otherwise the stored text would always

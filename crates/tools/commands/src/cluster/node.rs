@@ -6,7 +6,7 @@ use indicatif::HumanBytes;
 use raftgrid_client::Client;
 use raftgrid_config::duration;
 use raftgrid_proto::v1::{
-    Eligibility, ListTasksRequest, Node as NodeMessage, NodeStatus, TaskStatus,
+    Eligibility, Gpu, ListTasksRequest, Node as NodeMessage, NodeStatus, TaskStatus,
 };
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
@@ -41,6 +41,8 @@ pub enum Node {
     Cordon(Id),
     /// Let a node take tasks again, after drain or cordon
     Uncordon(Id),
+    /// Forget the faults of a node's GPUs, after their reset or repair
+    Clear(Id),
     /// Print a line that makes another machine a worker
     Invite(Invite),
 }
@@ -60,6 +62,7 @@ impl Node {
             Self::Describe(node)
             | Self::Drain { node, .. }
             | Self::Cordon(node)
+            | Self::Clear(node)
             | Self::Uncordon(node) => Some(&node.id),
             Self::Ls { .. } | Self::Invite(_) => None,
         }
@@ -83,6 +86,15 @@ pub fn run(context: &Context, command: Node) -> Result<()> {
         }
         Node::Invite(args) => return issue::invite(context, &args),
         Node::Describe(node) => return describe(context, &client, &node.id),
+        Node::Clear(node) => {
+            let node = client.clear_gpu_faults(&node.id)?;
+            let sentence = format!(
+                "cleared the GPU faults of node {}; one that its driver still reports comes back",
+                node.node_id
+            );
+            context.output.done(sentence, &node_json(&node));
+            return Ok(());
+        }
         Node::Drain { node, period: Some(period) } => {
             client.set_maintenance(&node.id, period.as_millis() as u64, false)?
         }
@@ -212,15 +224,22 @@ fn status(node: &NodeMessage) -> String {
 }
 
 fn problem(node: &NodeMessage) -> String {
-    match node.suspicious_failures {
+    let own = match node.suspicious_failures {
         failures @ 2.. if node.problem.is_empty() => {
-            format!("{failures} tasks in a row failed here, but not elsewhere")
+            Some(format!("{failures} tasks in a row failed here, but not elsewhere"))
         }
-        _ => node.problem.clone(),
-    }
+        _ => Some(node.problem.clone()).filter(|it| !it.is_empty()),
+    };
+    let of_gpus =
+        node.gpus.iter().filter_map(|it| Some(format!("{}: {}", name(it), it.problem()?)));
+    Vec::from_iter(own.into_iter().chain(of_gpus)).join("; ")
 }
 
-/// Counts the GPUs of each model, and those that no task has, such as `4×H100, 1 free`.
+fn name(gpu: &Gpu) -> String {
+    if gpu.id.starts_with("GPU-") { gpu.id.clone() } else { format!("GPU {}", gpu.id) }
+}
+
+/// Counts the GPUs of each model, and those that a task can get, such as `4×H100, 1 free`.
 fn gpus(node: &NodeMessage) -> String {
     let mut models: Vec<(&str, usize)> = Vec::new();
     for gpu in node.get_gpus() {
@@ -229,7 +248,7 @@ fn gpus(node: &NodeMessage) -> String {
             None => models.push((gpu.get_model(), 1)),
         }
     }
-    let free = node.gpus.iter().filter(|gpu| !gpu.is_taken).count();
+    let free = node.gpus.iter().filter(|gpu| !gpu.is_taken && gpu.problem().is_none()).count();
     let free = (!models.is_empty()).then(|| format!("{free} free"));
     models
         .iter()
@@ -264,6 +283,8 @@ pub(crate) fn node_json(node: &NodeMessage) -> Value {
             "model": gpu.model,
             "memory_bytes": gpu.memory_bytes,
             "is_taken": gpu.is_taken,
+            "fault": gpu.fault,
+            "obstacle": gpu.obstacle,
         })).collect::<Vec<_>>(),
         "cpu_milli": node.get_capacity().cpu_milli,
         "memory_bytes": node.get_capacity().memory_bytes,

@@ -1,13 +1,19 @@
 //! Gives a GPU to one attempt at a time. The cluster chooses the cards, but it frees them when a
-//! lease ends. The processes of that attempt may still be dying.
+//! lease ends. The processes of that attempt may still be dying. The pool also keeps what the
+//! driver has last said of the cards.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftgrid_base::Unhealthy;
 use raftgrid_os::clock::boottime_ms;
 use raftgrid_proto::exit_code;
 
+use super::gpu_device::{Reading, Survey};
+use super::gpu_health::{GpuHealth, OwnUse};
+use super::gpus;
+use crate::config::WorkerConfig;
 use crate::limits::GPU_WAIT_MS;
 use crate::process::orphans::{self, Tag};
 use crate::process::task_data::SetupError;
@@ -18,9 +24,41 @@ pub(crate) struct GpuPool {
     /// The cards of ended attempts with processes that have outlived SIGKILL. A driver can need
     /// half a minute to free pinned memory.
     dying: Mutex<Vec<(Tag, Vec<String>)>>,
+    pub(crate) health: Mutex<GpuHealth>,
+    /// Held while a thread asks the driver, so that an older answer never replaces a newer one.
+    checking: Mutex<()>,
 }
 
 impl GpuPool {
+    /// Asks the driver, and updates `health`. Fails if the driver does.
+    pub(crate) fn check(&self, config: &WorkerConfig) -> Result<Vec<Reading>, Unhealthy> {
+        if !config.gpus_are_real {
+            return Ok(Vec::new());
+        }
+        let failed = |why: String| Unhealthy(format!("failed to detect its GPUs: {why}"));
+        let _alone = self.checking.lock();
+        let before = self.own_use();
+        let survey = gpus::survey(config);
+        let Survey::Cards(cards) = survey else {
+            let had_gpus = !self.health.lock().gpus.is_empty();
+            let why = gpus::failure_of(config, &survey)
+                .or_else(|| had_gpus.then(|| "the driver is gone".to_owned()));
+            return why.map_or(Ok(Vec::new()), |why| Err(failed(why)));
+        };
+        let allowed = gpus::allowed(config, &cards).map_err(|why| failed(why.to_string()))?;
+        // An attempt may have begun or ended while the driver answered.
+        let mut own = self.own_use();
+        own.taken.extend(before.taken);
+        self.health.lock().update(&cards, &allowed, &own);
+        Ok(cards)
+    }
+
+    fn own_use(&self) -> OwnUse {
+        self.free_the_dead();
+        let dying = self.dying.lock().iter().flat_map(|(_, ids)| ids.clone()).collect();
+        OwnUse { taken: self.taken.lock().clone(), dying }
+    }
+
     /// Takes the GPUs with these ids. Waits for those of an attempt that is ending, until `stopped`
     /// returns true.
     pub(crate) fn take(
@@ -28,6 +66,10 @@ impl GpuPool {
         ids: &[String],
         stopped: &dyn Fn() -> bool,
     ) -> Result<GpuLease<'_>, SetupError> {
+        // The cluster has chosen them before it heard of the fault.
+        if let Some(fault) = self.health.lock().fault_among(ids) {
+            return Err(SetupError::new(exit_code::TRY_AGAIN, fault));
+        }
         let deadline = boottime_ms() + GPU_WAIT_MS;
         loop {
             self.free_the_dead();

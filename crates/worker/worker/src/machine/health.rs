@@ -13,11 +13,12 @@ use raftgrid_base::Unhealthy;
 use rustix::fs::statvfs;
 use slog::{Logger, info, warn};
 
-use super::gpu_device::Gpu;
-use super::gpus;
+use super::gpu_device::Reading;
+use super::gpu_health::GpuHealth;
 use super::notices::Notices;
 use crate::config::WorkerConfig;
 use crate::limits::{CHECK_EVERY_MS, CLOCK_SKEW_MS_MAX, DISK_FREE_BYTES_MIN};
+use crate::meter::GpuSample;
 use crate::process::output::one_line;
 use crate::table::TaskTable;
 
@@ -32,8 +33,6 @@ pub(crate) struct Checks {
 struct State {
     /// Problem with the disk or the GPUs, as of the last check.
     machine: Option<String>,
-    /// The GPUs that the worker offers. It only gets more.
-    gpus: Vec<Gpu>,
     /// The leader's clock minus this machine's, in milliseconds, as of the last heartbeat.
     skew_ms: i64,
     leaving: bool,
@@ -48,10 +47,10 @@ impl Checks {
         config: &WorkerConfig,
         table: Arc<TaskTable>,
     ) -> std::io::Result<Arc<Self>> {
-        let mut gpus = config.gpus.clone();
-        let machine = detect(config, &mut gpus);
+        *table.gpus.health.lock() = GpuHealth::new(config.gpus.clone());
+        let machine = detect(config, &table);
         let checks = Arc::new(Self {
-            state: Mutex::new(State { machine, gpus: gpus.clone(), ..State::default() }),
+            state: Mutex::new(State { machine, ..State::default() }),
             notices: config.notices.clone(),
         });
         let weak = Arc::downgrade(&checks);
@@ -59,14 +58,9 @@ impl Checks {
         std::thread::Builder::new().name("checks".to_owned()).spawn(move || {
             loop {
                 std::thread::sleep(Duration::from_millis(CHECK_EVERY_MS));
-                let found = detect(&config, &mut gpus);
-                if config.gpus_are_real {
-                    measure_gpus(&table);
-                }
+                let found = detect(&config, &table);
                 let Some(checks) = weak.upgrade() else { return };
-                let mut state = checks.state.lock();
-                state.machine = found;
-                state.gpus = gpus.clone();
+                checks.state.lock().machine = found;
             }
         })?;
         Ok(checks)
@@ -82,10 +76,6 @@ impl Checks {
             leader_unix_ms.clamp(sent_unix_ms.min(now_unix_ms), now_unix_ms.max(sent_unix_ms));
         let number = |time: u64| i64::try_from(time).unwrap_or(i64::MAX);
         self.state.lock().skew_ms = number(leader_unix_ms) - number(clamped);
-    }
-
-    pub(crate) fn gpus(&self) -> Vec<Gpu> {
-        self.state.lock().gpus.clone()
     }
 
     /// Reports the node as draining from now on.
@@ -120,16 +110,18 @@ impl Checks {
     }
 }
 
-fn measure_gpus(table: &TaskTable) {
-    let attempts = table.all();
-    if attempts.iter().any(|attempt| !attempt.gpu_ids.is_empty()) {
-        let samples = gpus::sample();
-        attempts.iter().for_each(|attempt| attempt.meter.add_gpus(&attempt.gpu_ids, &samples));
-    }
+fn measure_gpus(table: &TaskTable, cards: &[Reading]) {
+    let sample = |card: &Reading| {
+        let id = card.gpu.id.clone();
+        Some(GpuSample { id, percent: card.percent?, memory_bytes: card.used_bytes })
+    };
+    let samples = Vec::from_iter(cards.iter().filter_map(sample));
+    table.all().iter().for_each(|attempt| attempt.meter.add_gpus(&attempt.gpu_ids, &samples));
 }
 
-fn detect(config: &WorkerConfig, gpus: &mut Vec<Gpu>) -> Option<String> {
-    let checks = [check_disk(&config.dir), check_writable(&config.dir), check_gpus(config, gpus)];
+fn detect(config: &WorkerConfig, table: &TaskTable) -> Option<String> {
+    let of_gpus = table.gpus.check(config).map(|cards| measure_gpus(table, &cards));
+    let checks = [check_disk(&config.dir), check_writable(&config.dir), of_gpus];
     let wrong: Vec<String> = checks.into_iter().filter_map(Result::err).map(|why| why.0).collect();
     (!wrong.is_empty()).then(|| wrong.join("; "))
 }
@@ -159,26 +151,6 @@ fn check_writable(dir: &Path) -> Result<(), Unhealthy> {
     written.map_err(|error| Unhealthy(format!("its folder cannot be written: {error}")))
 }
 
-/// Adds GPUs that have appeared, and fails if one has disappeared because a driver or a device
-/// failed.
-fn check_gpus(config: &WorkerConfig, known: &mut Vec<Gpu>) -> Result<(), Unhealthy> {
-    if !config.gpus_are_real {
-        return Ok(());
-    }
-    let found = match gpus::detect(config) {
-        Ok(found) => found,
-        Err(cause) if known.is_empty() && !gpus::is_broken(config, &cause) => return Ok(()),
-        Err(cause) => return Err(Unhealthy(format!("failed to detect its GPUs: {cause}"))),
-    };
-    let is_gone = |gpu: &&Gpu| !found.iter().any(|other| other.id == gpu.id);
-    let missing: Vec<&str> = known.iter().filter(is_gone).map(|gpu| gpu.id.as_str()).collect();
-    if !missing.is_empty() {
-        return Err(Unhealthy(format!("GPU {} is gone", missing.join(", "))));
-    }
-    *known = found;
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -187,10 +159,10 @@ mod tests {
     fn a_healthy_machine_has_no_problem_and_one_without_its_folder_has() {
         let folder = tempfile::tempdir().expect("a folder");
         let config = WorkerConfig::new("n", folder.path(), "/s");
-        assert_eq!(detect(&config, &mut Vec::new()), None);
+        assert_eq!(detect(&config, &TaskTable::new()), None);
         let config = WorkerConfig::new("n", "/nowhere", "/s");
         assert!(
-            detect(&config, &mut Vec::new())
+            detect(&config, &TaskTable::new())
                 .expect("a problem")
                 .contains("its folder cannot be written")
         );

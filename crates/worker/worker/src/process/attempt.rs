@@ -175,7 +175,7 @@ impl<'a> Attempt<'a> {
     fn run(&mut self) -> Result<Exit, SetupError> {
         let Self { shared, lease, task, control, folder, .. } = *self;
         // Held until all processes of the attempt are dead, which is when this function returns.
-        let mut gpus = shared.gpus.take(&task.gpu_ids, &|| control.stopped())?;
+        let mut gpus = shared.table.gpus.take(&task.gpu_ids, &|| control.stopped())?;
         let secrets = self.fetch_secrets()?;
         self.redaction = Redaction::new(secrets.values());
         let user = self.user.clone();
@@ -415,16 +415,21 @@ impl<'a> Attempt<'a> {
         }
         let said = diagnosis.said.as_deref().unwrap_or_default();
         let lacks_space = said.contains("No space left on device") && disk::is_short(self.folder);
+        let gpu_fault = self.gpu_fault(&diagnosis);
         // A program may end with TRY_AGAIN each time, so its retries are limited. Those after a
         // failure of the worker with this code are not.
         let node_failed = code == exit_code::TRY_AGAIN
             || lacks_space
             || (staged.is_python && lacks_package(said))
-            || (diagnosis.blames_card() && self.may_run_again_elsewhere());
+            || ((diagnosis.blames_card() || gpu_fault.is_some()) && self.may_run_again_elsewhere());
         // A program that was stopped has an error of its own only if it says so.
         let has_failed = diagnosis.is_exception || diagnosis.rank.is_some() || !self.is_stopped();
-        let is_own = limit.is_some() || (has_failed && !diagnosis.is_consequence());
+        let is_own =
+            limit.is_some() || gpu_fault.is_some() || (has_failed && !diagnosis.is_consequence());
         let mut reason = limit.unwrap_or_else(|| self.reason_of(diagnosis, status.signal(), code));
+        if let Some(fault) = gpu_fault {
+            reason = one_line(&format!("{fault}; {reason}"));
+        }
         if code == exit_code::TRY_AGAIN {
             reason = one_line(&format!(
                 "the program asked for another attempt with exit code {code}: {reason}"
@@ -438,6 +443,17 @@ impl<'a> Attempt<'a> {
             node_failed,
             ..Exit::default()
         }
+    }
+
+    /// Only the driver can take a card out of service, because any task could print such an error.
+    /// It may need seconds to answer, so other failures don't wait for it.
+    fn gpu_fault(&self, diagnosis: &Diagnosis) -> Option<String> {
+        let pool = &self.shared.table.gpus;
+        if !self.task.gpu_ids.is_empty() && diagnosis.mentions_gpus() {
+            // The regular check reports a failure of the driver itself.
+            let _ = pool.check(&self.shared.config);
+        }
+        pool.health.lock().fault_among(&self.task.gpu_ids)
     }
 
     /// A task without retries must not run twice, whatever has failed.

@@ -77,6 +77,10 @@ impl Diagnosis {
         self.has_any(&CARD_FAULTS)
     }
 
+    pub(crate) fn mentions_gpus(&self) -> bool {
+        self.blames_card() || self.has_any(&["CUDA", "cuda", "CUBLAS", "cuDNN", "NCCL"])
+    }
+
     fn has_any(&self, parts: &[&str]) -> bool {
         self.said.as_ref().is_some_and(|said| parts.iter().any(|part| said.contains(part)))
     }

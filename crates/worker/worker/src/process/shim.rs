@@ -54,7 +54,7 @@ pub fn run_task(parent: u32, tag: Tag, confinement: &Confinement, what: &RunTask
 }
 
 /// Prints the result as the last line of stdout.
-fn print_result(result: &impl serde::Serialize) -> i32 {
+pub(crate) fn print_result(result: &impl serde::Serialize) -> i32 {
     match serde_json::to_string(result) {
         Ok(line) => {
             println!("{line}");

@@ -76,12 +76,15 @@ impl Stage<'_> {
     fn add_gpus(&self, variables: &mut Variables, container: Option<&Container>) {
         let config = &self.shared.config;
         let ids = &self.task.gpu_ids;
-        if config.gpus.is_empty() && ids.is_empty() && !(config.gpus_are_real && gpus::has_driver())
+        if config.gpus.is_empty()
+            && ids.is_empty()
+            && !(config.gpus_are_real && gpus::has_driver(config))
         {
             return;
         }
         // Some libraries fail on UUIDs. But podman numbers the cards of a container from 0.
-        let has_numbers = container.is_none_or(|it| it.engine != Engine::Podman);
+        let has_numbers = container.is_none_or(|it| it.engine != Engine::Podman)
+            && !self.shared.table.gpus.health.lock().has_lost_card;
         let number =
             |id: &String| Some(config.gpus.iter().find(|it| it.id == *id)?.index.to_string());
         let numbers = ids.iter().map(number).collect::<Option<Vec<_>>>().filter(|_| has_numbers);

@@ -11,7 +11,7 @@ use raftgrid_proto::v1::{
     RegisterNode, SetEligibility,
 };
 
-use super::first_gpus;
+use super::{first_gpus, gpu_health};
 use crate::commands::lookup;
 use crate::commands::tasks::lifecycle::{Interruption, interrupt};
 use crate::error::{Fault, Handled};
@@ -24,6 +24,7 @@ use crate::reply::{invalid, precondition, refuse};
 use crate::rows::Table;
 use crate::tables::NodeTable;
 use crate::text_limits::{check_bytes, check_id, check_name, check_resources, cut};
+use crate::versions::QUICK_RESTARTS;
 
 fn check_node(node: &Node) -> Result<(), Fault> {
     check_id("node.node_id", &node.node_id)?;
@@ -107,6 +108,8 @@ fn merge_report(machine: &Machine<'_>, reported: &Node, known: Option<&NodeRow>)
             gpu.id = index.to_string();
         }
         gpu.is_taken = known.gpus.iter().any(|old| old.id == gpu.id && old.is_taken);
+        gpu.fault.clear();
+        gpu.obstacle.clear();
     }
     node.measurements = known.measurements.clone();
     node.suspicious_failures = known.suspicious_failures;
@@ -164,6 +167,9 @@ pub(crate) fn register(machine: &mut Machine<'_>, command: &RegisterNode) -> Han
         ..NodeRow::default()
     };
     NodeTable::put(machine, &row);
+    if machine.has_version(QUICK_RESTARTS) && !row.get_node().gpus.is_empty() {
+        gpu_health::apply(machine, row.clone(), &command.gpu_problems)?;
+    }
     first_gpus::note_node(machine, row.get_node())?;
     let incarnation = row.get_node().incarnation;
     let reply = if same { machine.existing(incarnation) } else { machine.ok() };

@@ -31,6 +31,7 @@ use crate::tables::{Reference, TaskTable, demand};
 use crate::text_limits::{
     check_bytes, check_id, check_name, check_spec, cut, encode, hash_parts, short_hex,
 };
+use crate::versions::QUICK_RESTARTS;
 
 /// A task to be created.
 pub(crate) struct NewTask {
@@ -278,7 +279,7 @@ fn assign_one(
     let place: Option<GangPlace> = places.remove(&row.sequence);
     let task = row.mut_task();
     task.gang_place = place.into();
-    task.gpu_ids = gpus::choose(task, node.get_node()).into();
+    task.gpu_ids = gpus::choose(task, node.get_node(), machine.has_version(QUICK_RESTARTS)).into();
     task.status = TaskStatus::ASSIGNED;
     task.phase = Phase::PHASE_LEASED;
     task.assigned_node_id = node_id.clone();
