@@ -17,11 +17,12 @@ RAISE = "import traceback\ntry: raise {}\nexcept Exception: traceback.print_exc(
 
 
 class Ranks(Puppets):
-    def launch(self, *flags):
+    def launch(self, *flags, nodes=2):
         script = self.folder / "code/puppet.py"
         script.parent.mkdir()
         shutil.copy(Path(__file__).with_name("puppet.py"), script)
-        job = ["--name", self.name, "--nnodes=2", "--checkpoints=out", "--checkpoint-marker=DONE"]
+        job = ["--name", self.name, f"--nnodes={nodes}"]
+        job += ["--checkpoints=out", "--checkpoint-marker=DONE"]
         self.grid.run("torchrun", "--detach", *job, *flags, script, self.folder)
         return [self.ask(rank, "os.environ['RAFTGRID_NODE']") for rank in range(2)]
 
@@ -98,6 +99,16 @@ def test_a_notice_reaches_the_ranks_and_not_their_loaders(machines, job):
     assert job.resumed_step() == 7
     machines.processes[nodes[0]].wait()
     machines.start(nodes[0])
+
+
+def test_a_gang_grows_at_its_next_checkpoint(machines, job):
+    machines.grid.run("node", "cordon", "c")
+    job.launch("--resizable", nodes="2:3")
+    machines.grid.run("node", "uncordon", "c")
+    assert job.ask(0, "os.environ['WORLD_SIZE']") == "2"
+    job.save(4)
+    assert job.resumed_step() == 4
+    assert job.ask(0, "os.environ['WORLD_SIZE']") == "3"
 
 
 @pytest.mark.campaign

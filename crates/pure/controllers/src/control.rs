@@ -29,6 +29,7 @@ use crate::deadlocks::Deadlocks;
 use crate::dependents;
 use crate::drains;
 use crate::gangs::Gangs;
+use crate::growth::Growth;
 use crate::jitter::Jitter;
 use crate::job_retention::JobRetention;
 use crate::kv_history;
@@ -68,6 +69,7 @@ struct Controllers {
     liveness: Liveness,
     leases: Leases,
     gangs: Gangs,
+    growth: Growth,
     scheduler: Scheduler,
     time_limits: TimeLimits,
     shards: Shards,
@@ -89,6 +91,7 @@ impl Control {
                 liveness: Liveness::new(now + config.election_grace_ms),
                 leases: Leases::default(),
                 gangs: Gangs::default(),
+                growth: Growth::default(),
                 scheduler: Scheduler::default(),
                 time_limits: TimeLimits::default(),
                 shards: Shards::default(),
@@ -202,6 +205,7 @@ impl Control {
                 controllers.scheduler.on_node(&node_id);
                 self.outbox.touch(&Subject::Node(node_id));
             }
+            Touched::Checkpoints(row) => controllers.growth.on_checkpoints(&self.view, &row),
             Touched::Queue(name) => controllers.scheduler.on_queue(&self.view, &name),
             Touched::Job(job) => {
                 controllers.scheduler.on_job(&self.view, job);
@@ -382,6 +386,7 @@ impl Controllers {
                 self.scheduler.on_wake(context.view);
             }
             self.scheduler.step(context, &self.liveness, &self.deadlocks, outbox);
+            self.growth.step(context, &self.liveness, &mut self.scheduler, outbox);
         }
         self.artifact_expiry.step(context, outbox);
         self.job_retention.step(context, outbox);

@@ -23,6 +23,7 @@ mod dependents;
 mod drains;
 mod gangs;
 mod gpu_health;
+mod growth;
 mod jitter;
 mod job_retention;
 mod jobs;

@@ -197,3 +197,7 @@ pub(crate) const HANG_IDLE_FACTOR: u64 = 2;
 pub(crate) const HANG_PAUSE_FACTOR: u64 = 10;
 /// The first restart multiplies the limits by this, and each further one doubles them.
 pub(crate) const HANG_RESTART_FACTOR: u64 = 10;
+/// A gang grows only within this time after a checkpoint is stored.
+pub(crate) const FRESH_CHECKPOINT_MS: u64 = 2_000;
+/// If it has the same size afterwards, it doesn't try again for this time.
+pub(crate) const GROWTH_RETRY_MS: u64 = 10 * 60 * 1_000;

@@ -365,6 +365,8 @@ impl Scheduler {
         let mut answer = self.planner.explain(row, avoided, &is_reachable);
         if !jobs::wants_tasks(context.view, row) {
             answer.summary = "its job is paused or has ended".to_owned();
+        } else if let Some(summary) = why_outside_of_its_gang(context.view, row) {
+            answer.summary = summary.to_owned();
         } else if self.planner.is_underway(task) {
             answer.summary = "it is being assigned".to_owned();
         } else if self.backoffs.get(&task).is_some() {
@@ -372,6 +374,19 @@ impl Scheduler {
                 suspects::hold_reason(context, &is_reachable, row).unwrap_or(answer.summary);
         }
         Some(answer)
+    }
+
+    /// Whether a waiting member of a running gang would fit now. The free node may be one that the
+    /// gang has left after a failure, so it then waits until it has forgotten that.
+    pub(crate) fn has_room_for_member(
+        &mut self,
+        context: &StepContext<'_>,
+        liveness: &Liveness,
+        member: &TaskRow,
+    ) -> bool {
+        let fits = |it: Explanation| it.quota.is_none() && it.gang.is_some_and(|(_, fit)| fit > 0);
+        bars::black_holes(context.view, member.job_sequence, context.cluster_ms()).is_empty()
+            && self.explain(context, liveness, &member.get_task().task_id).is_some_and(fits)
     }
 
     /// Returns whether the node of a task with a lease could run a waiting task. Tasks of its own
@@ -400,6 +415,17 @@ impl Scheduler {
         let more = self.more.then_some(context.now);
         [backoff_end, more, self.planner.next_wake()].into_iter().flatten().min()
     }
+}
+
+/// Returns `None` unless the gang of this waiting task runs without it.
+fn why_outside_of_its_gang(view: &View, row: &TaskRow) -> Option<&'static str> {
+    row.gang.as_ref()?;
+    let mut members = view.tasks_of_job(row.job_sequence);
+    members.find(|(_, it)| it.get_task().phase == Phase::PHASE_ACTIVE)?;
+    Some(match row.get_task().get_spec().has_checkpoints() {
+        true => "its gang runs without it; it joins after a checkpoint if a node is free",
+        false => "its gang runs without it; it joins only if the gang starts again",
+    })
 }
 
 /// Returns whether the row shows the task as queued. A retry delay may still be running.

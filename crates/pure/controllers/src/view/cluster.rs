@@ -137,6 +137,9 @@ impl View {
                 self.kv = decode(value)?.unwrap_or_default();
                 Ok(Touched::KvHistory)
             }
+            Table::Checkpoints => {
+                Ok(decode(value)?.map(Box::new).map_or(Touched::Nothing, Touched::Checkpoints))
+            }
             Table::KvLease => self.apply_kv_lease(number(&change.key, 0)? as i64, value),
             Table::OpenElement
             | Table::Secret
@@ -165,7 +168,6 @@ impl View {
             | Table::KeptRound
             | Table::Archive
             | Table::ArchivedRound
-            | Table::Checkpoints
             | Table::ChunkByDigest
             | Table::Hold
             | Table::GpuFault

@@ -1,10 +1,11 @@
 //! Tells the controllers which object a row change concerns.
 
-use raftgrid_proto::v1::{KvLeaseRow, RetentionClass};
+use raftgrid_proto::v1::{CheckpointsRow, KvLeaseRow, RetentionClass};
 
 /// The object that a row change concerns.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Touched {
+    Checkpoints(Box<CheckpointsRow>),
     Meta,
     /// The task with this sequence number.
     Task(u64),

@@ -2,9 +2,10 @@
 
 use raftgrid_controllers::{Heartbeat, HeartbeatAnswer, Input};
 use raftgrid_proto::v1::{
-    Activity, AttemptEnd, AttemptRecord, BlackHole, Command_oneof_kind as Kind, CommandReply,
-    GangMember, GangPlace, JobPhase, JobRow, Phase, RankStack, TaskRow, TaskStatus,
+    Activity, AttemptEnd, AttemptRecord, BlackHole, CheckpointsRow, Command_oneof_kind as Kind,
+    CommandReply, GangMember, GangPlace, JobPhase, JobRow, Phase, RankStack, TaskRow, TaskStatus,
 };
+use raftgrid_state_machine::Table;
 
 use crate::steps::world::*;
 
@@ -177,4 +178,37 @@ fn a_hang_names_the_rank_that_is_outside_of_the_collective() {
         );
         assert!(hang.stacks.contains("rank 0 on node a, after 0 steps:\n  torch/"), "{hang:?}");
     }
+}
+
+/// Returns whether the gang starts again after this snapshot. Its newest checkpoint has version 2.
+fn grows_after(world: &mut World, version: u64) -> bool {
+    let mut row = CheckpointsRow { checkpoint_version: 2, ..CheckpointsRow::default() };
+    row.progress_epoch = EPOCH;
+    let status = row.mut_status();
+    status.version = version;
+    status.stored_ms = CLUSTER_MS + world.now;
+    status.owner = "gang".into();
+    world.put(Table::Checkpoints, b"gang".to_vec(), &row);
+    let commands = repeat(world, 250, &[of_rank(0), of_rank(1)]);
+    matches!(&commands[..], [Kind::preempt_task(it)] if it.task_id == "task-1")
+}
+
+#[test]
+fn a_small_gang_grows_right_after_a_checkpoint_if_a_node_has_room() {
+    let mut world = world("out", None);
+    let mut job = job();
+    job.mut_job().job_id = "gang".into();
+    world.job(&job);
+    let mut third = pending(3);
+    third.job_sequence = 1;
+    third.set_gang(GangMember { index: 2, min_members: 2, max_members: 3, ..Default::default() });
+    third.mut_task().mut_spec().mut_resources().gpus = 1;
+    world.task(third);
+    assert!(!grows_after(&mut world, 2));
+    let mut free = node_row("c", raftgrid_proto::v1::NodeStatus::HEALTHY);
+    free.mut_node().mut_capacity().gpus = 1;
+    world.put(Table::Node, b"c".to_vec(), &free);
+    world.heartbeat(heartbeat("c"));
+    assert!(!grows_after(&mut world, 3), "this snapshot has only a longer log");
+    assert!(grows_after(&mut world, 2));
 }

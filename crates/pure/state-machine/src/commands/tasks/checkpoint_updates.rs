@@ -16,7 +16,7 @@ use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition};
 use crate::text_limits::{cut, encode};
-use crate::versions::{TREES, WHOLE_RESULTS};
+use crate::versions::{QUICK_RESTARTS, TREES, WHOLE_RESULTS};
 
 pub(crate) fn update(machine: &mut Machine<'_>, command: &UpdateCheckpoints) -> Handled {
     let task = lookup::leased_task(machine, &command.task_id, command.epoch)?;
@@ -91,6 +91,9 @@ fn commit(
     if snapshot.has_new_checkpoint {
         retries::give_back(machine, task, row, &snapshot.newest)?;
         checkpoint_folders::note_progress(row, task.open_epoch);
+    }
+    if snapshot.has_new_checkpoint && machine.has_version(QUICK_RESTARTS) {
+        row.checkpoint_version = version;
     }
     let keep_every = task.get_task().get_spec().get_checkpoints().keep_every;
     if snapshot.has_new_checkpoint && keep_every != 0 && machine.has_version(TREES) {
