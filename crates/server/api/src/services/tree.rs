@@ -5,7 +5,7 @@ use std::sync::Arc;
 use raftgrid_proto::v1::*;
 use raftgrid_replica::ports::{CallError, Download, Purpose, Uploaded, file_number};
 use raftgrid_rpc::methods;
-use raftgrid_state_machine::{TREES, views};
+use raftgrid_state_machine::views;
 
 use crate::calls::{find, propose, read, read_at};
 use crate::context::Context;
@@ -27,22 +27,12 @@ pub(crate) fn register(router: Router) -> Router {
         .unary(&methods::MEET_PEERS, meet_peers)
 }
 
-/// Makes a writer wait for the end of an upgrade.
-async fn check_version(core: &Core) -> Answer<()> {
-    let has_trees = |view: &raftgrid_replica::ports::ReadView| {
-        Ok((views::meta(&*view.rows)?.cluster_version >= TREES).then_some(()))
-    };
-    let why = "folders can be stored only when all replicas are upgraded";
-    find(core, has_trees).await?.map(drop).ok_or_else(|| CallError::Unavailable(why.into()).into())
-}
-
 async fn begin_chunk(
     core: Arc<Core>,
     context: Context,
     request: BeginChunkRequest,
 ) -> Answer<BeginChunkResponse> {
     validate::optional_name("task_id", &request.get_chunk().get_holder().task_id)?;
-    check_version(&core).await?;
     let bytes = core.ports.bytes.clone();
     let caller = context.caller.clone();
     core.data_pool.run(move || bytes.begin_chunk(&caller, &request)).await?.map_err(Failure::from)

@@ -11,7 +11,7 @@ use raftgrid_proto::v1::{
     AddFragment, ArtifactRow, ArtifactState, BeginChunkRequest, BeginChunkResponse,
     Command_oneof_kind, CommandReply, FragmentPlace, Outcome, Receipt,
 };
-use raftgrid_state_machine::views;
+use raftgrid_state_machine::{TREES, views};
 
 use crate::artifacts::copies::{COPY, copy_receipt};
 use crate::artifacts::encode::fragment_receipt;
@@ -25,6 +25,7 @@ impl Artifacts {
         caller: &Caller,
         request: &BeginChunkRequest,
     ) -> Result<BeginChunkResponse, CallError> {
+        self.check_has_trees()?;
         let digest = request.blake3.as_slice().try_into();
         let digest = digest.map_err(|_| CallError::Invalid("blake3: must have 32 bytes".into()))?;
         let description = Description {
@@ -64,6 +65,16 @@ impl Artifacts {
             missing: missing.map(place).collect(),
             ..BeginChunkResponse::default()
         })
+    }
+
+    /// Makes a writer wait for the end of an upgrade.
+    fn check_has_trees(&self) -> Result<(), CallError> {
+        let (rows, _) = self.views.view();
+        if views::meta(rows.as_ref())?.cluster_version < TREES {
+            let why = "folders can be stored only when all replicas are upgraded";
+            return Err(CallError::Unavailable(why.to_owned()));
+        }
+        Ok(())
     }
 }
 
