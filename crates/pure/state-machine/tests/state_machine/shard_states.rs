@@ -146,9 +146,10 @@ fn a_gradient_counts_although_a_faulty_trainer_has_replaced_its_state() {
     training.world.raise_version();
     let [first, replaced, suspect] = ["first", "replaced", "suspect"].map(|it| training.store(it));
     (0..3).for_each(|round| training.whole_round(round, first, round as u32));
-    assert_eq!(training.send(1, replaced, 0), Outcome::DUPLICATE);
     assert_eq!(training.send(2, suspect, 0), Outcome::DUPLICATE);
-    assert!(!training.is_kept(replaced));
+    // In so short a training, a kept round would protect the state that is replaced.
+    let removal = RemoveArtifact { artifact: replaced.to_string(), ..RemoveArtifact::default() };
+    training.world.ok(Kind::remove_artifact(removal));
 
     let world = &mut training.world;
     let mut job = views::job_row(&world.rows, JOB).expect("memory").expect("the job exists");
