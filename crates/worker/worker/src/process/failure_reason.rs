@@ -33,7 +33,7 @@ const WATCHDOG: &str = "Watchdog caught collective operation timeout";
 /// torchrun's own exception. Its summary follows.
 const LAUNCHER_ERROR: &str = "ChildFailedError";
 /// Each line of torchrun's own log has this.
-const LAUNCHER_LOG: &str = " torch/distributed/elastic/";
+const LAUNCHER_LOG: &str = "torch/distributed/elastic/";
 /// Parts of errors that are the fault of a GPU. A lack of memory or an illegal access isn't.
 const CARD_FAULTS: [&str; 4] = [
     "uncorrectable ECC error",
@@ -383,7 +383,7 @@ mod tests {
     fn of_node(output: &str, rank: u32, exit_code: i32) -> (String, bool) {
         let local_rank = rank - 2;
         let summary = format!(
-            "W0108 torch/distributed/elastic/multiprocessing/api.py:900] Sending SIGTERM\n\
+            "W0108 lib/torch/distributed/elastic/multiprocessing/api.py:900] Sending SIGTERM\n\
              {HEAD}\n  File \"run.py\"\ntorch.errors.ChildFailedError: \n====\ntrain.py FAILED\n\
              Failures:\n[1]:\n  rank      : 9 (local_rank: 7)\n  exitcode  : -15 (pid: 1)\n\
              Root Cause (first observed failure):\n[0]:\n  rank      : {rank} (local_rank: \
