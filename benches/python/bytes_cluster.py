@@ -68,7 +68,7 @@ class SecuredCluster:
         return self._on(CLIENT, self._gridctl, "--access", self._access, *args)
 
     def gridctl(self, *args):
-        return _output(self.command(*args))
+        return checked_output(self.command(*args))
 
     def json(self, *args):
         return json.loads(self.gridctl("-o", "json", *args))
@@ -97,24 +97,31 @@ class SecuredCluster:
 
     def _invitation(self, noun, *flags):
         command = self._on(REPLICAS[0], self._gridctl, "-o", "json", noun, "invite", *flags)
-        return shlex.split(json.loads(_output(command))["line"])[1:]
+        return shlex.split(json.loads(checked_output(command))["line"])[1:]
 
     def _start(self, machine, words, region):
-        # `ip netns exec` gives each command its own mounts, and the daemon inherits them.
-        own = self.folder / machine / "var-tmp"
-        mount = ["sh", "-c", 'mount --bind "$0" /var/tmp && exec "$@"', own]
         flags = ["--address", self.network.addresses[machine], "--name", machine]
         flags += ["--region", region, "--python", sys.executable]
-        _output(self._on(machine, *mount, self._gridctl, *words, *flags))
+        command = with_own_var_tmp(self.folder / machine, self._gridctl, *words, *flags)
+        checked_output(self._on(machine, *command))
 
     def _on(self, machine, *words):
-        home = self.folder / machine
-        variables = [f"HOME={home}", f"XDG_DATA_HOME={home}", f"XDG_CONFIG_HOME={home}/config"]
-        variables += [f"PATH={os.environ['PATH']}", f"PYTHONPATH={SOURCES}", "USER=bench"]
-        return self.network.command(machine, ["env", "-i", "-C", home, *variables, *words])
+        return self.network.command(machine, in_home(self.folder / machine, *words))
 
 
-def _output(command):
+def in_home(home, *words):
+    """Returns the words that run a command as the user of a machine. Variables may precede it."""
+    variables = [f"HOME={home}", f"XDG_DATA_HOME={home}", f"XDG_CONFIG_HOME={home}/config"]
+    variables += [f"PATH={os.environ['PATH']}", f"PYTHONPATH={SOURCES}", "USER=bench"]
+    return ["env", "-i", "-C", home, *variables, *words]
+
+
+def with_own_var_tmp(home, *words):
+    """`ip netns exec` gives each command its own mounts, and a daemon inherits them."""
+    return ["sh", "-c", 'mount --bind "$0" /var/tmp && exec "$@"', home / "var-tmp", *words]
+
+
+def checked_output(command):
     done = subprocess.run(
         command, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False
     )

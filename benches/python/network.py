@@ -109,6 +109,10 @@ class Network:
             _run(f"tc -n {_namespace(machine)} qdisc replace dev {DEVICE} {bucket}")
             _run(f"tc -n {_namespace(SWITCH)} qdisc replace dev {machine} {bucket}")
 
+    def set_plugged(self, machine, is_plugged):
+        """The switch drops all packets of a machine that isn't plugged in."""
+        _ip(SWITCH, f"link set dev {machine} {'master br0' if is_plugged else 'nomaster'}")
+
     def link_bytes(self):
         """Returns the `LinkBytes` of each machine, as the switch counts them."""
         with _inside(SWITCH):
