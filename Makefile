@@ -122,6 +122,8 @@ bench-bytes: SYSTEM_DEPS := --bench-bytes
 bench-bytes: release .venv/.made ## Measure how checkpoints, data sets and logs move; needs root
 	'$(PYTHON)' benches/python/bytes.py --bin '$(TARGET)/release' $(BENCH_FLAGS)
 
+bench-recovery: SYSTEM_DEPS := --bench-recovery
+
 bench-%: release .venv-integrations/.made ## Run benches/python/NAME.py with BENCH_FLAGS
 	OMP_NUM_THREADS=1 '$(FRAMEWORKS_PYTHON)' 'benches/python/$*.py' \
 	  --bin '$(TARGET)/release' $(BENCH_FLAGS)

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs the Debian packages that the build needs and that are missing. Safe to repeat.
-# usage: system-deps.sh [--tests | --bench-bytes | --package | --package-test | --platforms]...
+# usage: system-deps.sh [--tests | --bench-NAME | --package | --package-test | --platforms]...
 set -eu
 
 missing=
@@ -32,6 +32,7 @@ for purpose; do
     command -v chromium >/dev/null 2>&1 || need chromium
     ;;
   --bench-bytes) need_packages iproute2 openssl rclone ;;
+  --bench-recovery) need_packages iproute2 ;;
   --embedding) need_packages iproute2 libssl-dev pkg-config ;;
   --package) need_packages build-essential debhelper mmdebstrap python3-venv uidmap umoci ;;
   --package-test) need_packages iproute2 lintian mmdebstrap python3-venv umoci ;;

@@ -39,7 +39,7 @@ def head(*names):
 def summary(values):
     """Returns the median, and the range."""
     low, middle, high = (f"{of(values):.1f}" for of in (min, statistics.median, max))
-    return f"{middle} ({low} to {high})".replace("inf", "never")
+    return (middle if low == high else f"{middle} ({low} to {high})").replace("inf", "none")
 
 
 def recover(kind, failure, args, script=Script(), rate=None):  # noqa: B008
@@ -137,7 +137,7 @@ def parse_arguments():
     add("--systems", nargs="+", choices=SYSTEMS, default=list(SYSTEMS), help="to run in turns")
     add("--failures", nargs="+", choices=FAILURES, default=FAILURES, help="of the part table")
     add("--runs", type=int, default=5, help="of each failure; a row has their medians")
-    add("--patience", type=float, default=150, help="seconds until a recovery counts as never")
+    add("--patience", type=float, default=150, help="seconds until a recovery counts as none")
     add("--minutes", type=int, default=20, help="of the part long, with one failure in each")
     add("--seed", type=int, default=1, help="of the moments of these failures")
     add("--megabytes", type=int, default=1_000, help="of a checkpoint in the part large")

@@ -136,11 +136,10 @@ class Torchrun(System):
         store = f"d.TCPStore('{self._host}', 29400, is_master=True, wait_for_workers=False)"
         code = f"import time, torch.distributed as d; store = {store}; time.sleep(1e6)"
         self.network.start("rendezvous", [sys.executable, "-c", code])
-        *first, spare = MACHINES
-        for machine in first:
+        for machine in MACHINES[:2]:
             self._start_agent(machine)
         require("the first step", lambda: self.events("step"), START_PATIENCE_S)
-        self._start_agent(spare)
+        self._add_spare(MACHINES[2])
 
     def lead_from(self, machine):
         """Its rendezvous can't move."""
@@ -150,6 +149,9 @@ class Torchrun(System):
 
     def power_on(self, machine):
         super().power_on(machine)
+        self._add_spare(machine)
+
+    def _add_spare(self, machine):
         self._start_agent(machine)
 
     def _start_agent(self, machine):
@@ -160,6 +162,7 @@ class Torchrun(System):
             machine,
             [*launch, *self.script_words(), "--out", self.folder / "shared"],
             MACHINE=machine,
+            LOGLEVEL="INFO",
             OMP_NUM_THREADS="1",
             GLOO_SOCKET_IFNAME=DEVICE,
             # With one store for all attempts, a restart reads the addresses of the attempt before.
@@ -168,8 +171,18 @@ class Torchrun(System):
 
 
 class TunedTorchrun(Torchrun):
+    """It has short timers. The agent of its idle machine starts at the very moment of a power loss,
+    because one that waits makes the others restart each other after a crash."""
+
     name = "tuned torchrun"
     flags = ("--rdzv-conf=keep_alive_interval=1,keep_alive_max_attempt=3,last_call_timeout=1",)
+
+    def power_off(self, machine):
+        super().power_off(machine)
+        self._start_agent(self._spare)
+
+    def _add_spare(self, machine):
+        self._spare = machine
 
 
 @contextlib.contextmanager

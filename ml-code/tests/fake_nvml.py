@@ -28,6 +28,7 @@ class FakeNvml:
         source = Path(__file__).with_name("nvml.c")
         build = ["cc", "-shared", "-fPIC", "-o", folder / "libnvidia-ml.so.1", source]
         subprocess.run(build, check=True)
+        (folder / "libcuda.so.1").symlink_to("libnvidia-ml.so.1")
         self.variables = {"LD_LIBRARY_PATH": str(folder), "FAKE_NVML": str(folder / "state")}
         self.set(*cards, **driver)
 

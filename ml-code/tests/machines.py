@@ -20,7 +20,8 @@ def require_mounts():
 class Machines:
     """A cluster whose workers see different files at the same path, `disk`."""
 
-    def __init__(self, folder, names=("a", "b")):
+    def __init__(self, folder, names=("a", "b"), flags=()):
+        self.flags = flags
         self.grid = DevCluster(folder / "cluster")
         self.folder = folder
         self.disk = folder / "disk"
@@ -43,7 +44,7 @@ class Machines:
         mount = ["sh", "-c", f'mount {kind} "$0" "$1" && shift && exec "$@"', own, self.disk]
         flags = ["--node-id", name, "--dir", self.disk / "worker", "--checkpoint-dir", self.disk]
         flags += ["--endpoints", self.grid.endpoints(), "--python", sys.executable, "--slots", "1"]
-        flags += ["--preset", "local", "--http-addr", "off"]
+        flags += ["--preset", "local", "--http-addr", "off", *self.flags]
         words = [*OWN_MOUNTS, *mount, f"{BIN}/workerd", *flags]
         self.processes[name] = subprocess.Popen(words, env=self.grid.environ)
         wait_until(lambda: any(node["node"] == name for node in self.grid.json("node", "ls")))

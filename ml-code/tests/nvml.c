@@ -111,3 +111,23 @@ int nvmlDeviceGetFieldValues(Card card, int count, Field *fields) {
     }
     return SUCCESS;
 }
+
+// The rest stands in for libcuda.so.1. It has memory for one card. cuda.h has the types.
+
+static uint32_t pattern;
+
+int cuInit(unsigned) { return SUCCESS; }
+int cuDeviceGet(int *, int) { return SUCCESS; }
+int cuDevicePrimaryCtxRetain(void **, int) { return SUCCESS; }
+int cuCtxSetCurrent(void *) { return SUCCESS; }
+int cuMemAlloc_v2(uint64_t *, size_t) { return SUCCESS; }
+
+int cuMemsetD32_v2(uint64_t, unsigned value, size_t) {
+    pattern = value;
+    return number(NO_CARD, "cuda_error");
+}
+
+int cuMemcpyDtoH_v2(uint32_t *words, uint64_t, size_t bytes) {
+    for (size_t at = 0; at < bytes / sizeof *words; at++) words[at] = pattern;
+    return SUCCESS;
+}

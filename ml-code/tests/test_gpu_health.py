@@ -79,6 +79,22 @@ def test_the_words_of_a_task_take_no_card_out_of_service(cluster, worker, tmp_pa
 
 
 @pytest.mark.campaign
+@pytest.mark.parametrize("cuda_error", [0, 999])
+def test_a_card_is_tested_after_an_error_of_cuda(cluster, worker, tmp_path, cuda_error):
+    grid = cluster(workers=1)
+    driver = FakeNvml(tmp_path / "driver", card("GPU-a"), cuda_error=cuda_error)
+    worker(grid, "desk", "--pass-env", "FAKE_NVML", **driver.variables)
+    script = tmp_path / "code/train.py"
+    script.parent.mkdir()
+    script.write_text("raise RuntimeError('CUDA error: unspecified launch failure')")
+    job = ["--name=job", "--gpus=1", "--checkpoints=out", "--set=task.max_retries=0"]
+    grid.run("torchrun", *job, script, check=False)
+    reason = grid.json("job", "describe", "job")["reason"]
+    assert "unspecified launch failure" in reason
+    assert ("GPU GPU-a fails a test: cuMemsetD32_v2 has error 999" in reason) == bool(cuda_error)
+
+
+@pytest.mark.campaign
 def test_a_driver_that_fails_or_hangs_makes_its_node_unhealthy(cluster, worker, tmp_path):
     grid = cluster(workers=1)
     driver = FakeNvml(tmp_path / "driver", error=fake_nvml.VERSION_MISMATCH)

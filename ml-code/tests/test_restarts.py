@@ -1,5 +1,7 @@
 """Why and when a script for torchrun starts again, on real processes. Its ranks are puppets."""
 
+import hashlib
+import hmac
 import json
 import shutil
 import signal
@@ -14,6 +16,21 @@ from test_checkpoint_folder import Puppets
 pytestmark = pytest.mark.processes
 
 RAISE = "import traceback\ntry: raise {}\nexcept Exception: traceback.print_exc()"
+SAVES_ONCE = """
+import os, time
+os.makedirs("out/step-1")
+open("out/step-1/DONE", "w").close()
+time.sleep(1e6)
+"""
+# As PyTorch does it under NCCL.
+FLIGHT_RECORDER = """
+import threading
+pipe = os.environ["TORCH_NCCL_DEBUG_INFO_PIPE_FILE"] + "1.pipe"
+os.mkfifo(pipe)
+pipe = os.open(pipe, os.O_RDWR)
+dump = os.environ["TORCH_FR_DUMP_TEMP_FILE"] + "1"
+threading.Thread(target=lambda: os.read(pipe, 9) and write(dump, "x" * 10**6)).start()
+"""
 
 
 class Ranks(Puppets):
@@ -77,6 +94,8 @@ def test_a_crash_after_progress_keeps_its_nodes_and_costs_no_retry(job):
         job.send(1, "os.kill(os.getpid(), 9)")
         assert job.resumed_step() == step
         assert job.ask(1, "os.environ['RAFTGRID_NODE']") == nodes[1]
+    causes = [it["cause"] for it in job.describe()["goodput"]["restarts"]]
+    assert causes == [f"rank 1 on node {nodes[1]}: killed by SIGKILL"] * 3
 
 
 def test_a_gang_leaves_a_node_on_which_it_fails_at_once(job):
@@ -114,6 +133,7 @@ def test_a_gang_grows_at_its_next_checkpoint(machines, job):
 @pytest.mark.campaign
 def test_a_hang_is_reported_with_its_stacks_and_then_restarts(job):
     nodes = job.launch()
+    job.run(1, FLIGHT_RECORDER)
     job.train()
     job.send(0, "time.sleep(1e6)")
     wait_until(lambda: job.describe()["hang"])
@@ -122,6 +142,9 @@ def test_a_hang_is_reported_with_its_stacks_and_then_restarts(job):
     hang = job.describe()["hang"]
     assert hang["restarted"] and "in read_batch" in hang["stacks"], json.dumps(hang)
     assert all(f"rank {rank} on node {node}" in hang["stacks"] for rank, node in enumerate(nodes))
+    recording = f"{job.name}/member-1/files/flight-recorder-1"
+    job.grid.run("artifact", "get", recording, job.folder / "dump")
+    assert recording in hang["stacks"] and (job.folder / "dump").stat().st_size == 10**6
 
 
 @pytest.mark.campaign
@@ -130,3 +153,34 @@ def test_ranks_that_wait_for_a_busy_one_do_not_hang(job):
     job.train()
     job.run(0, "end = time.time() + 90\nwhile time.time() < end: time.sleep(0.001)")
     assert job.describe()["hang"] is None
+
+
+@pytest.mark.campaign
+def test_an_idle_machine_has_the_data_of_a_gang_in_advance(lab, tmp_path):
+    machines = lab.found("a", "b", "c")
+    first = machines[0]
+    (first.home / "text").mkdir()
+    (first.home / "text/rows-of-the-gang").write_text("rows")
+    first.run("artifact", "push", "text", "text")
+    (first.home / "code").mkdir()
+    (first.home / "code/train.py").write_text(SAVES_ONCE)
+    job = ["--detach", "--nnodes=2", "--checkpoints=out", "--checkpoint-marker=DONE"]
+    first.run("torchrun", *job, "--input=text=text", "code/train.py")
+    wait_until(lambda: all(list(it.folder.rglob("inputs/**/rows-of-the-gang")) for it in machines))
+    assert [task["attempt"] for task in first.json("job", "describe", "train")["tasks"]] == [1, 1]
+
+    busy = {task["node"] for task in first.json("job", "describe", "train")["tasks"]}
+    (standby,) = (it for it in machines if it.home.name not in busy)
+    access = json.loads((first.folder / "access.json").read_text())
+    epoch = first.json("task", "describe", "train/member-0")["lease_epoch"]
+    access["token"] = token_of_attempt(standby, "train/member-0", epoch)
+    (first.home / "standby.json").write_text(json.dumps(access))
+    assert first.json("--access", "standby.json", "whoami")["role"] == "reader"
+
+
+def token_of_attempt(machine, task, epoch):
+    """Signs it as the machine's worker does."""
+    token = json.loads((machine.folder / "worker/identity.json").read_text())["token"]
+    key = hashlib.sha256(token.encode()).digest()
+    mac = hmac.new(key, f"{epoch}.{task}".encode(), "sha256").hexdigest()
+    return f"rgt_{key[:8].hex()}.{epoch}.{mac}.{task}"

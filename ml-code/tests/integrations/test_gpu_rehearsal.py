@@ -21,6 +21,6 @@ def test_a_rehearsal_passes_and_leaves_only_its_report(programs, monkeypatch):
         assert not list(Path(folder).glob("raftgrid-*"))
     text = Path("gpu-report.md").read_text()
     print(text)
-    assert done.returncode == 0 and "5 of 5 parts passed" in text
+    assert done.returncode == 0 and "7 of 7 parts passed" in text
     assert "NO GPU WAS USED" in text and "copy to the device" in text
     assert text.count("sim, float32; kills after round") == 2

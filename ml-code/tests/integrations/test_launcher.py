@@ -89,7 +89,7 @@ def test_the_hook_counts_steps_and_leaves_the_path_and_another_sitecustomize(tmp
     hook.mkdir()
     other.mkdir()
     (hook / "sitecustomize.py").write_text((PYTHON_FILES / "sitecustomize.py").read_text())
-    (hook / "rank-0").write_bytes(bytes(24))
+    (hook / "rank-0").write_bytes(bytes(32))
     (other / "sitecustomize.py").write_text("NAME = 'other'")
     script = f"""
 import os, signal, sitecustomize, sys
@@ -104,4 +104,4 @@ signal.raise_signal(signal.SIGURG)
     variables = {"PYTHONPATH": f"{hook}:{other}", "LOCAL_RANK": "0", "RANK": "5"}
     subprocess.run([sys.executable, "-c", script], env=variables, check=True)
     written = (hook / "rank-0").read_bytes()
-    assert (written[8], written[16]) == (5, 3) and b"line 9 in <module>" in written[24:]
+    assert (written[8], written[16]) == (5, 3) and b"line 9 in <module>" in written[32:]

@@ -149,7 +149,10 @@ def lightning():
     nodes = int(os.environ["WORLD_SIZE"]) // devices
     ranks = {"accelerator": "cpu", "strategy": "ddp", "num_nodes": nodes, "devices": devices}
     saves = pl.callbacks.ModelCheckpoint(
-        "out", filename="step-{step}", auto_insert_metric_name=False
+        "out",
+        filename="step-{step}",
+        auto_insert_metric_name=False,
+        every_n_train_steps=5 if "SAVE_WITHIN_EPOCHS" in os.environ else None,
     )
     made = pl.Trainer(
         max_epochs=4, callbacks=[saves], logger=False, enable_progress_bar=False, **ranks

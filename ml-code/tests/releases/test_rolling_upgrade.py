@@ -78,7 +78,7 @@ def test_replicas_of_both_releases_work_together_and_a_job_goes_on(lab):
     # An upgraded worker stores this save only when all replicas know trees.
     (steps / "step-1").touch()
     upgrade(others[1])
-    wait_until(lambda: versions() == {6})
+    wait_until(lambda: versions() == {7})
     upgrade(worker)
     wait_until_saved(first, 1)
     (steps / "step-2").touch()

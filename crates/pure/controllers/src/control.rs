@@ -66,6 +66,8 @@ pub struct Control {
 /// The individual controllers. Each owns its own timers and indexes.
 #[derive(Debug)]
 struct Controllers {
+    /// Until then, a restored cluster assigns no task. Older leases have ended by then.
+    later_leases_end: Millis,
     liveness: Liveness,
     leases: Leases,
     gangs: Gangs,
@@ -88,6 +90,7 @@ impl Control {
     pub fn new(config: Config, now: Millis) -> Self {
         Self {
             controllers: Controllers {
+                later_leases_end: now + config.lease_ttl_ms,
                 liveness: Liveness::new(now + config.election_grace_ms),
                 leases: Leases::default(),
                 gangs: Gangs::default(),
@@ -195,6 +198,7 @@ impl Control {
             Touched::Meta => self.clock_changed = true,
             Touched::Task(task) => {
                 controllers.leases.on_task(&self.view, task);
+                controllers.gangs.on_task(&self.view, task);
                 controllers.scheduler.on_task(&self.view, task);
                 controllers.time_limits.on_task(&self.view, task);
                 self.outbox.touch(&Subject::Task(task));
@@ -205,7 +209,10 @@ impl Control {
                 controllers.scheduler.on_node(&node_id);
                 self.outbox.touch(&Subject::Node(node_id));
             }
-            Touched::Checkpoints(row) => controllers.growth.on_checkpoints(&self.view, &row),
+            Touched::Checkpoints(row) => {
+                controllers.growth.on_checkpoints(&self.view, &row);
+                controllers.gangs.on_checkpoints(&self.view, &row);
+            }
             Touched::Queue(name) => controllers.scheduler.on_queue(&self.view, &name),
             Touched::Job(job) => {
                 controllers.scheduler.on_job(&self.view, job);
@@ -284,7 +291,7 @@ impl Controllers {
         match input {
             Input::Heartbeat { ticket, heartbeat } => {
                 if self.liveness.is_registered(context.view, &heartbeat) {
-                    self.gangs.hear(context, &heartbeat);
+                    self.gangs.hear(context, &heartbeat, outbox);
                 }
                 if !self.liveness.on_heartbeat(context, ticket, heartbeat) {
                     actions.push(Action::AnswerHeartbeat { ticket, answer: None });
@@ -355,7 +362,7 @@ impl Controllers {
             self.gangs.instruct(context, &node.node_id, answer);
         };
         self.liveness.answer_heartbeats(context, &mut self.leases, &instruct, outbox, actions);
-        let (losses, gangs_wake) = self.gangs.step(context, outbox);
+        let (losses, gangs_wake) = self.gangs.step(context, &self.liveness, outbox);
         for loss in losses {
             self.liveness.note_loss(&loss.node_id);
             self.leases.end_early(context.now, loss.task, loss.reason);
@@ -381,7 +388,9 @@ impl Controllers {
         self.archives.step(context.view, actions);
         let shards_wake = self.shards.step(context, &self.liveness, outbox);
         // With only a part of the queue, it would pass over tasks with a higher priority.
-        if loaded {
+        let held_until = Some(self.later_leases_end)
+            .filter(|until| context.view.lacks_leases && context.now < *until);
+        if loaded && held_until.is_none() {
             if self.deadlocks.step(context, outbox) {
                 self.scheduler.on_wake(context.view);
             }
@@ -402,7 +411,7 @@ impl Controllers {
             self.leases.next_wake(),
             self.time_limits.next_wake(),
             self.rounds.next_wake(),
-            self.scheduler.next_wake(context),
+            held_until.or_else(|| self.scheduler.next_wake(context)),
             self.artifact_expiry.next_wake(context),
             self.schedules.next_wake(context),
             self.job_retention.next_wake(context),

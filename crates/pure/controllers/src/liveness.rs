@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use protobuf::Message as _;
+use raftgrid_base::FailureDetector;
 use raftgrid_proto::limits::HEARTBEAT_MAX_MS;
 use raftgrid_proto::v1::{
     Command_oneof_kind, Deregister, Eligibility, LoadReport, Measurement, Node, NodeLoad, NodeRow,
@@ -46,6 +47,8 @@ struct Contact {
     last: Option<Millis>,
     /// The heartbeat interval that the leader asked for.
     interval: Millis,
+    /// It gets only the heartbeats of the shortest interval, and waits longer after late ones.
+    detector: FailureDetector,
     /// When the node got a task during a long interval. It then owes a heartbeat at once.
     assigned: Option<Millis>,
     cpu_usage: f64,
@@ -191,6 +194,11 @@ impl Liveness {
         if load_changed || contact.problem != heartbeat.problem || !contact.is_reachable(context) {
             self.changed_nodes.insert(heartbeat.node_id.clone());
         }
+        // An absence is no delay, and neither is the long interval of an idle node.
+        if !contact.is_reachable(context) || contact.interval > context.config.heartbeat_ms {
+            contact.detector = new_detector(context.config);
+        }
+        contact.detector.hear(arrived, 0);
         contact.heard = true;
         contact.last = Some(arrived);
         contact.assigned = None;
@@ -425,6 +433,7 @@ impl Contact {
             heard: false,
             last: None,
             interval: config.heartbeat_ms,
+            detector: new_detector(config),
             assigned: None,
             cpu_usage: 0.0,
             memory_usage: 0.0,
@@ -441,7 +450,9 @@ impl Contact {
 
     /// Returns when the node counts as unresponsive, unless a heartbeat arrives.
     fn unknown_at(&self, config: &Config) -> Option<Millis> {
-        let regular = self.last? + self.unknown_after(config);
+        let adapted = self.detector.silent_at().unwrap_or_default();
+        let adapted = adapted.min(self.last? + config.lease_ttl_ms);
+        let regular = adapted.max(self.last? + self.unknown_after(config));
         let window = config.heartbeat_ms * config.unknown_after_heartbeats;
         Some(self.assigned.map_or(regular, |at| regular.min(at + window)))
     }
@@ -527,6 +538,10 @@ impl Contact {
             }
         }
     }
+}
+
+fn new_detector(config: &Config) -> FailureDetector {
+    FailureDetector::new(config.heartbeat_ms, config.heartbeat_ms * config.unknown_after_heartbeats)
 }
 
 /// Proposes to register the node. A heartbeat without a description keeps the registered one.

@@ -46,6 +46,8 @@ pub struct Heartbeat {
     pub activities: Vec<Activity>,
     /// Its other GPUs have none.
     pub gpu_problems: Vec<GpuProblem>,
+    /// Those of `held` that the worker stops, because it leaves.
+    pub returning: Vec<(String, u64)>,
 }
 
 /// The answer to a heartbeat. The leader sends it only after a read index that began after the
@@ -64,6 +66,8 @@ pub struct HeartbeatAnswer {
     pub aborting: Vec<(String, u64)>,
     /// The nodes that the worker must probe.
     pub neighbors: Vec<Neighbor>,
+    /// The attempt on another node whose code, packages and data the worker must fetch.
+    pub standby_for: Option<(String, u64)>,
     /// How often the worker may ask for a new leader while a heartbeat is late.
     pub leader_check_ms: u32,
     /// Leases that this leader cannot renew now. The worker keeps the attempts and asks again.

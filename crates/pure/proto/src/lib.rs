@@ -5,6 +5,7 @@
 
 pub mod aggregators;
 mod artifact_digests;
+mod checkpoint_goodput;
 pub mod checkpoints;
 pub mod erasure_code;
 pub mod exit_code;

@@ -24,6 +24,11 @@ pub fn artifact_of_undeclared(task_id: &str, name: &str) -> String {
     format!("{task_id}/files/{name}")
 }
 
+/// Returns the name of the artifact for the dump of a rank's flight recorder.
+pub fn artifact_of_recording(task_id: &str, rank: u32) -> String {
+    artifact_of_undeclared(task_id, &format!("flight-recorder-{rank}"))
+}
+
 /// Returns whether an artifact has files that a task didn't declare. They may contain anything, so
 /// only the task's user reads them.
 pub fn is_undeclared(kind: &str, name: &str) -> bool {

@@ -7,8 +7,8 @@
 use protobuf::RepeatedField;
 use raftgrid_proto::erasure_code::CODE_PLAIN_COPIES;
 use raftgrid_proto::v1::{
-    ArtifactRow, ArtifactState, Command, Command_oneof_kind, ExpireLease, MemberRow, PutMember,
-    Receipt, TaskStatus,
+    ArtifactRow, ArtifactState, Command, Command_oneof_kind, ExpireLease, MemberRow, MetaRow,
+    PutMember, Receipt, TaskStatus,
 };
 
 use crate::apply::with_digest;
@@ -41,6 +41,15 @@ pub fn end_leases(rows: &dyn Rows, reason: &str) -> Result<Vec<Vec<u8>>, RowsErr
         }
     }
     Ok(commands.chunks(COMMANDS_PER_PAYLOAD).map(|some| encode_batch(0, some.to_vec())).collect())
+}
+
+/// Returns the changes that let the first leader wait before it assigns a task. The old cluster may
+/// have given leases after this state, and their processes run until these end.
+pub fn wait_for_later_leases(rows: &dyn Rows) -> Result<Vec<Change>, RowsError> {
+    let meta = MetaRow { lacks_leases: true, ..read::meta(rows)? };
+    let mut layer = Layer::new(rows);
+    layer.set(Table::Meta, keys::ONLY.to_vec(), Some(encode(&meta)));
+    with_digest(rows, layer)
 }
 
 /// Returns a payload that marks replicas as removed, so that their ids are never used again.

@@ -91,4 +91,4 @@ pub use proposal::{batch, command, command_for, encode_batch};
 pub use quota::{OverQuota, within_quota};
 pub use round_policy::{Nondeterministic, RoundPolicy, is_opening};
 pub use rows::{Change, MemRows, Rows, RowsError, TABLES, Table, Visit};
-pub use versions::{CLUSTER_VERSION, OWNERS_AND_RESULTS, QUICK_RESTARTS, TREES};
+pub use versions::{CLUSTER_VERSION, OWNERS_AND_RESULTS, QUICK_RESTARTS, RESTART_COSTS, TREES};

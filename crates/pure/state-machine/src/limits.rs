@@ -384,3 +384,8 @@ pub const JOB_OUTPUTS_MAX: usize = 256;
 
 /// The checkpoint of an attempt that has run so long is progress, even if it has an old name.
 pub(crate) const LASTING_ATTEMPT_MS: u64 = 10 * 60 * 1_000;
+
+/// Restarts that the goodput of a checkpoint folder lists.
+pub const RESTARTS_KEPT_MAX: usize = 16;
+/// A restart that repeats less work has had a notice, so more saves wouldn't have helped.
+pub const REPEATED_MS_MIN: u64 = 100;

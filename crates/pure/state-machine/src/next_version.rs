@@ -1,13 +1,13 @@
 //! A synthetic cluster version that no release has. It keeps upgrades tested.
 //!
-//! With the feature `next-version` this binary is "the next release": it knows cluster version 7,
+//! With the feature `next-version` this binary is "the next release": it knows cluster version 8,
 //! in which keys may be longer. A binary without the feature is "the older release". Follow the
 //! uses of [`SINCE`] to see what a new version has to touch.
 
 use raftgrid_proto::limits::KV_KEY_BYTES_MAX;
 
 /// The cluster version in which keys may be longer.
-pub(crate) const SINCE: u64 = 7;
+pub(crate) const SINCE: u64 = 8;
 
 /// The longest key in bytes that this binary knows, whatever version the cluster has.
 pub const NEWEST_KEY_BYTES_MAX: usize =

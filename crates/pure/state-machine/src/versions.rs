@@ -20,8 +20,11 @@ pub const TREES: u64 = 5;
 /// and hangs are recorded.
 pub const QUICK_RESTARTS: u64 = 6;
 
+/// From this version on, a checkpoint folder has a goodput, and a gang has a standby node.
+pub const RESTART_COSTS: u64 = 7;
+
 /// The newest cluster version that this binary knows.
 ///
 /// The feature `next-version` adds an artificial one, so that tests can upgrade a cluster.
 pub const CLUSTER_VERSION: u64 =
-    if cfg!(feature = "next-version") { crate::next_version::SINCE } else { QUICK_RESTARTS };
+    if cfg!(feature = "next-version") { crate::next_version::SINCE } else { RESTART_COSTS };

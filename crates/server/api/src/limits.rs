@@ -196,3 +196,6 @@ const _: () = assert!((FORWARDED_POLL_WAIT_MS_MAX as u64) < FORWARD_TIMEOUT.as_s
 
 /// Lists look at this many jobs of a Python executor at most, and show one of them.
 pub const EXECUTOR_JOBS_MAX: usize = 256;
+
+/// How long a list of keys waits for a newer one.
+pub const KV_LIST_WAIT_MAX: Duration = Duration::from_secs(10);

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::{BackupError, Result};
 
 /// The newest format that this release reads.
-pub const FORMAT_MAX: u64 = 6;
+pub const FORMAT_MAX: u64 = 7;
 pub const MANIFEST: &str = "manifest.json";
 pub const STATE: &str = "state";
 pub const ARTIFACTS: &str = "artifacts";

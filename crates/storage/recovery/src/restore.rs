@@ -9,6 +9,7 @@ use std::path::Path;
 
 use raftgrid_base::BoxError;
 use raftgrid_raft_driver::{Index, NodeId, SnapshotMeta, Term};
+use raftgrid_state_machine::force_new_cluster::wait_for_later_leases;
 use raftgrid_state_machine::{Change, Rows, RowsError, views};
 use raftgrid_store::limits::CHUNK_BYTES_MAX;
 use raftgrid_store::{
@@ -96,6 +97,7 @@ pub fn restore<'f, D: Disk>(
     let applied = end_all_leases(&mut draft, applied, "the cluster was restored from a backup")?;
     let changes = (plan.settle)(&draft).map_err(rows_failed)?;
     draft.write(&changes)?;
+    draft.write(&wait_for_later_leases(&draft).map_err(rows_failed)?)?;
     let digest = views::digest(&draft).map_err(rows_failed)?;
     let leases_ended = open_before - open_leases(&draft).map_err(rows_failed)?;
     let index = next_base_index(applied, plan.unix_s)

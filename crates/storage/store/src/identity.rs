@@ -14,7 +14,7 @@ use crate::layout::Layout;
 /// older release can still open the directory.
 const FIRST_FORMAT: u64 = 1;
 /// The newest format that this release opens.
-pub const FORMAT_MAX: u64 = 6;
+pub const FORMAT_MAX: u64 = 7;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {

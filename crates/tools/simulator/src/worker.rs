@@ -318,8 +318,9 @@ impl Worker {
         calls: &mut Vec<OutgoingCall>,
     ) {
         match output {
-            Output::Heartbeat { number, held, incarnation, describe, timeout_ms } => {
-                let request = self.heartbeat_request(&held, incarnation, describe);
+            Output::Heartbeat { number, held, returning, incarnation, describe, timeout_ms } => {
+                let mut request = self.heartbeat_request(&held, incarnation, describe);
+                request.returning = returning.iter().map(LeaseId::message).collect();
                 let request = Request::Heartbeat(Box::new(request));
                 self.ask(now + timeout_ms, Pending::Heartbeat(number), request, nodes, calls);
             }

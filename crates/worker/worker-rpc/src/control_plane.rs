@@ -447,6 +447,23 @@ impl ControlPlane for GrpcControlPlane {
         self.calls.kv_list(prefix).map_err(control_plane_error)
     }
 
+    fn watch_keys(
+        &self,
+        prefix: &str,
+        revision: u64,
+        time: Duration,
+    ) -> Result<u64, ControlPlaneError> {
+        let request = ListRequest {
+            prefix: prefix.to_owned(),
+            limit: raftgrid_proto::limits::PAGE_ROWS_MAX,
+            after_revision: revision,
+            wait_ms: u32::try_from(time.as_millis()).unwrap_or(u32::MAX),
+            ..ListRequest::default()
+        };
+        let page = self.calls.call(&KV_LIST, &request, time + ATTEMPT_EXTRA);
+        Ok(page.map_err(control_plane_error)?.keys.iter().fold(0, |max, it| max.max(it.revision)))
+    }
+
     fn members(&self, job_id: &str) -> Result<Vec<Task>, ControlPlaneError> {
         Ok(self.calls.get_job(job_id).map_err(control_plane_error)?.tasks.into_vec())
     }

@@ -3,10 +3,12 @@
 usage: launcher.py NODES NODE_RANK PROCESSES MASTER_ADDR MASTER_PORT SCRIPT [ARGUMENT...]
 
 torchrun needs seconds to import torch, and each restart would wait for that. This file runs in the
-task's own Python, so it uses only the standard library. It differs from torchrun in two ways:
+task's own Python, so it uses only the standard library. It differs from torchrun in these ways:
 
 * Rank 0 serves the store at MASTER_PORT, as it does under Slurm's srun.
 * A signal goes to the ranks, and not to their data loaders. So a rank can finish its step and save.
+* A rank of `Trainer` or Lightning gets a file instead of SIGTERM, as `raftgrid_notices` describes.
+* After a failure, the other ranks have only seconds, because they can finish no collective.
 """
 
 from __future__ import annotations
@@ -23,6 +25,8 @@ from typing import NamedTuple
 SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
 FAILED = 1
 """The exit code of torchrun after any failure or signal."""
+GRACE_AFTER_FAILURE_S = 2
+FOLDER = os.path.dirname(os.path.abspath(__file__))
 
 
 class Node(NamedTuple):
@@ -81,11 +85,16 @@ class Ranks:
             process.terminate()
 
     def stop(self, number: int, *_: object) -> None:
-        """Sends the signal, and SIGKILL after the grace period."""
+        """Passes a signal on, and sends SIGKILL after the grace period."""
+        grace_s = int(os.environ.get("TORCH_ELASTIC_SHUTDOWN_TIMEOUT", "30"))
+        saving = give_notice(list(self._running)) if number == signal.SIGTERM else []
+        self._send(number, [pid for pid in self._running if pid not in saving], grace_s)
+
+    def _send(self, number: int, pids: list[int], grace_s: int) -> None:
         if not self._is_stopping:
             self._is_stopping = True
-            signal.alarm(max(1, int(os.environ.get("TORCH_ELASTIC_SHUTDOWN_TIMEOUT", "30"))))
-        for pid in list(self._running):
+            signal.alarm(max(1, grace_s))
+        for pid in pids:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, number)
 
@@ -96,15 +105,31 @@ class Ranks:
 
     def wait(self) -> int:
         """Returns the exit code for the whole node. The first failure stops the other ranks."""
-        summary = ""
         while self._running:
             pid = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT).si_pid
             local_rank, process = self._running.pop(pid)
             if process.wait() != 0 and not self._is_stopping:
-                summary = root_cause(self._node.rank_of(local_rank), local_rank, process)
-                self.stop(signal.SIGTERM)
-        sys.stderr.write(summary)
+                # The worker may kill this process before the other ranks have ended.
+                sys.stderr.write(root_cause(self._node.rank_of(local_rank), local_rank, process))
+                sys.stderr.flush()
+                self._send(signal.SIGTERM, list(self._running), GRACE_AFTER_FAILURE_S)
         return FAILED if self._is_stopping else 0
+
+
+def give_notice(pids: list[int]) -> list[int]:
+    """Returns the ranks that will save and end without a signal."""
+
+    def can_save(pid: int) -> bool:
+        return os.path.exists(os.path.join(FOLDER, f"saves-{pid}"))
+
+    try:
+        if any(map(can_save, pids)):
+            open(os.path.join(FOLDER, "notice"), "wb").close()
+            # A rank removes its file before it looks for the notice a last time.
+            return [pid for pid in pids if can_save(pid)]
+    except OSError:
+        pass
+    return []
 
 
 def root_cause(rank: int, local_rank: int, process: subprocess.Popen[bytes]) -> str:

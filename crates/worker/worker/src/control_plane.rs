@@ -281,6 +281,16 @@ pub trait ControlPlane: Send + Sync {
     fn list_keys(&self, _prefix: &str) -> Result<Vec<KeyValue>, ControlPlaneError> {
         Err(no_checkpoints())
     }
+    /// Waits up to `time` until a key with this prefix is newer than `revision`. Returns the newest
+    /// revision among them.
+    fn watch_keys(
+        &self,
+        _prefix: &str,
+        _revision: u64,
+        _time: Duration,
+    ) -> Result<u64, ControlPlaneError> {
+        Err(no_checkpoints())
+    }
     /// Returns the tasks of a gang.
     fn members(&self, _job_id: &str) -> Result<Vec<Task>, ControlPlaneError> {
         Err(no_checkpoints())

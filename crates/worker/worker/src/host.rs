@@ -35,6 +35,7 @@ use crate::process::attempt;
 use crate::process::control::Control;
 use crate::process::orphans;
 use crate::process::reaper::Reaper;
+use crate::process::standby::Standby;
 use crate::process::task_data::SetupError;
 use crate::sandbox::{self, Method, NoMethod};
 use crate::shared::Shared;
@@ -50,6 +51,8 @@ pub trait Host: Send {
     fn freeze(&mut self, lease: &LeaseId, is_frozen: bool);
     /// Frees what belongs to an attempt that is over.
     fn forget(&mut self, lease: &LeaseId);
+    /// Fetches what this attempt on another node needs, and stops that work for any other one.
+    fn stand_by(&mut self, lease: Option<LeaseId>);
 }
 
 /// Why a worker cannot start.
@@ -171,6 +174,7 @@ impl WorkerDir {
 pub struct ProcessHost {
     shared: Arc<Shared>,
     running: BTreeMap<LeaseId, Arc<Control>>,
+    standby: Option<Standby>,
     logger: Logger,
     // Dropped before the directory is free for the next worker.
     _reaper: Option<Reaper>,
@@ -214,7 +218,7 @@ impl ProcessHost {
             );
         }
         let reaper = start_reaper(&config, &notes_folder, dir.generation(), logger);
-        let shared = Shared {
+        let shared = Arc::new(Shared {
             inputs,
             caches_folder,
             running: Mutex::default(),
@@ -236,12 +240,18 @@ impl ProcessHost {
             users,
             tasks_folder,
             homes_folder,
-        };
-        let shared = Arc::new(shared);
-        let logger = logger.clone();
+        });
         start_cleanup(Arc::downgrade(&shared))
             .map_err(|cause| HostError::Io { dir: dir.path.clone(), cause })?;
-        Ok(Self { shared, running: BTreeMap::new(), logger, _reaper: reaper, _dir: dir })
+        let logger = logger.clone();
+        Ok(Self {
+            shared,
+            running: BTreeMap::new(),
+            standby: None,
+            logger,
+            _reaper: reaper,
+            _dir: dir,
+        })
     }
 }
 
@@ -340,6 +350,15 @@ impl Host for ProcessHost {
     fn forget(&mut self, lease: &LeaseId) {
         self.shared.table.remove(lease);
         self.running.remove(lease);
+    }
+
+    fn stand_by(&mut self, lease: Option<LeaseId>) {
+        if self.standby.as_ref().map(|standby| &standby.lease) != lease.as_ref() {
+            self.standby = None;
+            // An earlier try may still use the folder. The next heartbeat repeats the lease.
+            let is_free = |it: &LeaseId| !self.shared.running.lock().contains_key(&it.file_name());
+            self.standby = lease.filter(is_free).map(|it| Standby::start(self.shared.clone(), it));
+        }
     }
 }
 

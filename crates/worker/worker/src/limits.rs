@@ -226,3 +226,9 @@ pub const HELPERS_PERCENT: u64 = 20;
 pub const WORK_WRITTEN_BYTES: u64 = 256;
 pub const WORK_READ_BYTES: u64 = 1 << 20;
 pub const WORK_RESIDENT_BYTES: u64 = 256 << 10;
+/// What ranks do for so long after a request to their flight recorders is no sign of work.
+pub const RECORDER_DUMP_MS: u64 = 6_000;
+/// The largest dump of a flight recorder that the worker stores.
+pub const RECORDING_BYTES_MAX: u64 = 64 << 20;
+/// How long the worker reports a fault that the kernel has logged. The cluster then remembers it.
+pub const XID_REPORTED_MS: u64 = 60_000;

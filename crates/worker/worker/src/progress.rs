@@ -12,6 +12,14 @@ pub(crate) struct FolderProgress {
     pub(crate) has_resumed: bool,
 }
 
+/// The steps of the optimizers in one rank.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Steps {
+    pub(crate) count: u64,
+    /// Of the newest one, since the boot.
+    pub(crate) at_ms: u64,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     pub(crate) folder: Mutex<FolderProgress>,

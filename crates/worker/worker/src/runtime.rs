@@ -265,7 +265,8 @@ impl MainLoop {
         }
     }
 
-    fn watch_others(&self, answer: &HeartbeatResponse) {
+    fn watch_others(&mut self, answer: &HeartbeatResponse) {
+        self.host.stand_by(answer.standby_for.as_ref().map(LeaseId::from_message));
         self.table.transfers.set_silent_replicas(answer.get_silent_replicas());
         if let Err(error) = self.witness.watch(answer.get_neighbors()) {
             // The lease still ends the attempt of a lost machine.
@@ -295,8 +296,9 @@ impl MainLoop {
 
     fn carry_out(&mut self, output: Output, held_count: usize) {
         match output {
-            Output::Heartbeat { number, held, incarnation, describe, timeout_ms } => {
-                let request = self.heartbeat_request(&held, incarnation, describe, held_count);
+            Output::Heartbeat { number, held, returning, incarnation, describe, timeout_ms } => {
+                let mut request = self.heartbeat_request(&held, incarnation, describe, held_count);
+                request.returning = returning.iter().map(LeaseId::message).collect();
                 let order =
                     HeartbeatCall { number, request, timeout: Duration::from_millis(timeout_ms) };
                 self.queues

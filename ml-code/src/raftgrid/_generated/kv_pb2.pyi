@@ -157,16 +157,20 @@ class DeleteResponse(_message.Message):
     def __init__(self, deleted: bool = ..., revision: _Optional[int] = ...) -> None: ...
 
 class ListRequest(_message.Message):
-    __slots__ = ("prefix", "limit", "page_token", "with_data")
+    __slots__ = ("prefix", "limit", "page_token", "with_data", "after_revision", "wait_ms")
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     WITH_DATA_FIELD_NUMBER: _ClassVar[int]
+    AFTER_REVISION_FIELD_NUMBER: _ClassVar[int]
+    WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     prefix: str
     limit: int
     page_token: bytes
     with_data: bool
-    def __init__(self, prefix: _Optional[str] = ..., limit: _Optional[int] = ..., page_token: _Optional[bytes] = ..., with_data: bool = ...) -> None: ...
+    after_revision: int
+    wait_ms: int
+    def __init__(self, prefix: _Optional[str] = ..., limit: _Optional[int] = ..., page_token: _Optional[bytes] = ..., with_data: bool = ..., after_revision: _Optional[int] = ..., wait_ms: _Optional[int] = ...) -> None: ...
 
 class KeyValue(_message.Message):
     __slots__ = ("key", "data", "revision", "bytes", "job_id")

@@ -333,7 +333,7 @@ class LogChunk(_message.Message):
     def __init__(self, offset: _Optional[int] = ..., data: _Optional[bytes] = ..., truncated: bool = ..., lease_epoch: _Optional[int] = ..., attempt: _Optional[int] = ...) -> None: ...
 
 class HeartbeatRequest(_message.Message):
-    __slots__ = ("node_id", "cpu_usage", "memory_usage", "active_tasks", "boot_nonce", "incarnation", "held", "node", "problem", "generation", "measurements", "probe_port", "silent_nodes", "activities", "gpu_problems")
+    __slots__ = ("node_id", "cpu_usage", "memory_usage", "active_tasks", "boot_nonce", "incarnation", "held", "node", "problem", "generation", "measurements", "probe_port", "silent_nodes", "activities", "gpu_problems", "returning")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     CPU_USAGE_FIELD_NUMBER: _ClassVar[int]
     MEMORY_USAGE_FIELD_NUMBER: _ClassVar[int]
@@ -349,6 +349,7 @@ class HeartbeatRequest(_message.Message):
     SILENT_NODES_FIELD_NUMBER: _ClassVar[int]
     ACTIVITIES_FIELD_NUMBER: _ClassVar[int]
     GPU_PROBLEMS_FIELD_NUMBER: _ClassVar[int]
+    RETURNING_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     cpu_usage: float
     memory_usage: float
@@ -364,7 +365,8 @@ class HeartbeatRequest(_message.Message):
     silent_nodes: _containers.RepeatedScalarFieldContainer[str]
     activities: _containers.RepeatedCompositeFieldContainer[Activity]
     gpu_problems: _containers.RepeatedCompositeFieldContainer[_types_pb2.GpuProblem]
-    def __init__(self, node_id: _Optional[str] = ..., cpu_usage: _Optional[float] = ..., memory_usage: _Optional[float] = ..., active_tasks: _Optional[int] = ..., boot_nonce: _Optional[int] = ..., incarnation: _Optional[int] = ..., held: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., node: _Optional[_Union[_types_pb2.Node, _Mapping]] = ..., problem: _Optional[str] = ..., generation: _Optional[int] = ..., measurements: _Optional[_Iterable[_Union[_types_pb2.Measurement, _Mapping]]] = ..., probe_port: _Optional[int] = ..., silent_nodes: _Optional[_Iterable[str]] = ..., activities: _Optional[_Iterable[_Union[Activity, _Mapping]]] = ..., gpu_problems: _Optional[_Iterable[_Union[_types_pb2.GpuProblem, _Mapping]]] = ...) -> None: ...
+    returning: _containers.RepeatedCompositeFieldContainer[_types_pb2.Lease]
+    def __init__(self, node_id: _Optional[str] = ..., cpu_usage: _Optional[float] = ..., memory_usage: _Optional[float] = ..., active_tasks: _Optional[int] = ..., boot_nonce: _Optional[int] = ..., incarnation: _Optional[int] = ..., held: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., node: _Optional[_Union[_types_pb2.Node, _Mapping]] = ..., problem: _Optional[str] = ..., generation: _Optional[int] = ..., measurements: _Optional[_Iterable[_Union[_types_pb2.Measurement, _Mapping]]] = ..., probe_port: _Optional[int] = ..., silent_nodes: _Optional[_Iterable[str]] = ..., activities: _Optional[_Iterable[_Union[Activity, _Mapping]]] = ..., gpu_problems: _Optional[_Iterable[_Union[_types_pb2.GpuProblem, _Mapping]]] = ..., returning: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ...) -> None: ...
 
 class Neighbor(_message.Message):
     __slots__ = ("node_id", "host", "probe_port")
@@ -377,7 +379,7 @@ class Neighbor(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., host: _Optional[str] = ..., probe_port: _Optional[int] = ...) -> None: ...
 
 class Activity(_message.Message):
-    __slots__ = ("task_id", "epoch", "idle_ms", "stuck_ms", "longest_idle_ms", "longest_pause_ms", "has_rhythm", "has_checkpoint", "stacks", "has_ended")
+    __slots__ = ("task_id", "epoch", "idle_ms", "stuck_ms", "longest_idle_ms", "longest_pause_ms", "has_rhythm", "has_checkpoint", "stacks", "has_ended", "recorded_ranks")
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     IDLE_MS_FIELD_NUMBER: _ClassVar[int]
@@ -388,6 +390,7 @@ class Activity(_message.Message):
     HAS_CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
     STACKS_FIELD_NUMBER: _ClassVar[int]
     HAS_ENDED_FIELD_NUMBER: _ClassVar[int]
+    RECORDED_RANKS_FIELD_NUMBER: _ClassVar[int]
     task_id: str
     epoch: int
     idle_ms: int
@@ -398,7 +401,8 @@ class Activity(_message.Message):
     has_checkpoint: bool
     stacks: _containers.RepeatedCompositeFieldContainer[RankStack]
     has_ended: bool
-    def __init__(self, task_id: _Optional[str] = ..., epoch: _Optional[int] = ..., idle_ms: _Optional[int] = ..., stuck_ms: _Optional[int] = ..., longest_idle_ms: _Optional[int] = ..., longest_pause_ms: _Optional[int] = ..., has_rhythm: bool = ..., has_checkpoint: bool = ..., stacks: _Optional[_Iterable[_Union[RankStack, _Mapping]]] = ..., has_ended: bool = ...) -> None: ...
+    recorded_ranks: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, task_id: _Optional[str] = ..., epoch: _Optional[int] = ..., idle_ms: _Optional[int] = ..., stuck_ms: _Optional[int] = ..., longest_idle_ms: _Optional[int] = ..., longest_pause_ms: _Optional[int] = ..., has_rhythm: bool = ..., has_checkpoint: bool = ..., stacks: _Optional[_Iterable[_Union[RankStack, _Mapping]]] = ..., has_ended: bool = ..., recorded_ranks: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class RankStack(_message.Message):
     __slots__ = ("ranks", "steps", "frames", "is_busy")
@@ -413,7 +417,7 @@ class RankStack(_message.Message):
     def __init__(self, ranks: _Optional[_Iterable[int]] = ..., steps: _Optional[int] = ..., frames: _Optional[str] = ..., is_busy: bool = ...) -> None: ...
 
 class HeartbeatResponse(_message.Message):
-    __slots__ = ("acknowledged", "leader_address", "incarnation", "next_heartbeat_ms", "revoked", "endpoints", "not_renewed", "lease_ttl_ms", "stopping", "leader_time_ms", "is_awaited", "neighbors", "aborting", "silent_replicas", "leader_check_ms")
+    __slots__ = ("acknowledged", "leader_address", "incarnation", "next_heartbeat_ms", "revoked", "endpoints", "not_renewed", "lease_ttl_ms", "stopping", "leader_time_ms", "is_awaited", "neighbors", "aborting", "silent_replicas", "leader_check_ms", "standby_for")
     ACKNOWLEDGED_FIELD_NUMBER: _ClassVar[int]
     LEADER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
@@ -429,6 +433,7 @@ class HeartbeatResponse(_message.Message):
     ABORTING_FIELD_NUMBER: _ClassVar[int]
     SILENT_REPLICAS_FIELD_NUMBER: _ClassVar[int]
     LEADER_CHECK_MS_FIELD_NUMBER: _ClassVar[int]
+    STANDBY_FOR_FIELD_NUMBER: _ClassVar[int]
     acknowledged: bool
     leader_address: str
     incarnation: int
@@ -444,7 +449,8 @@ class HeartbeatResponse(_message.Message):
     aborting: _containers.RepeatedCompositeFieldContainer[_types_pb2.Lease]
     silent_replicas: _containers.RepeatedScalarFieldContainer[str]
     leader_check_ms: int
-    def __init__(self, acknowledged: bool = ..., leader_address: _Optional[str] = ..., incarnation: _Optional[int] = ..., next_heartbeat_ms: _Optional[int] = ..., revoked: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., endpoints: _Optional[_Iterable[str]] = ..., not_renewed: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., lease_ttl_ms: _Optional[int] = ..., stopping: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., leader_time_ms: _Optional[int] = ..., is_awaited: bool = ..., neighbors: _Optional[_Iterable[_Union[Neighbor, _Mapping]]] = ..., aborting: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., silent_replicas: _Optional[_Iterable[str]] = ..., leader_check_ms: _Optional[int] = ...) -> None: ...
+    standby_for: _types_pb2.Lease
+    def __init__(self, acknowledged: bool = ..., leader_address: _Optional[str] = ..., incarnation: _Optional[int] = ..., next_heartbeat_ms: _Optional[int] = ..., revoked: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., endpoints: _Optional[_Iterable[str]] = ..., not_renewed: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., lease_ttl_ms: _Optional[int] = ..., stopping: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., leader_time_ms: _Optional[int] = ..., is_awaited: bool = ..., neighbors: _Optional[_Iterable[_Union[Neighbor, _Mapping]]] = ..., aborting: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., silent_replicas: _Optional[_Iterable[str]] = ..., leader_check_ms: _Optional[int] = ..., standby_for: _Optional[_Union[_types_pb2.Lease, _Mapping]] = ...) -> None: ...
 
 class PollTaskRequest(_message.Message):
     __slots__ = ("node_id", "wait_ms", "max_tasks", "incarnation")

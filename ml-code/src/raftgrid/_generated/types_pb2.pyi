@@ -308,7 +308,7 @@ class CheckpointSpec(_message.Message):
     def __init__(self, path: _Optional[str] = ..., resume_args: _Optional[_Iterable[str]] = ..., marker: _Optional[str] = ..., pattern: _Optional[str] = ..., quiet_ms: _Optional[int] = ..., resizable: bool = ..., keep_every: _Optional[int] = ...) -> None: ...
 
 class CheckpointStatus(_message.Message):
-    __slots__ = ("owner", "created_ms", "version", "stored_ms", "newest", "failures", "warning", "notes")
+    __slots__ = ("owner", "created_ms", "version", "stored_ms", "newest", "failures", "warning", "notes", "goodput")
     OWNER_FIELD_NUMBER: _ClassVar[int]
     CREATED_MS_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -317,6 +317,7 @@ class CheckpointStatus(_message.Message):
     FAILURES_FIELD_NUMBER: _ClassVar[int]
     WARNING_FIELD_NUMBER: _ClassVar[int]
     NOTES_FIELD_NUMBER: _ClassVar[int]
+    GOODPUT_FIELD_NUMBER: _ClassVar[int]
     owner: str
     created_ms: int
     version: int
@@ -325,10 +326,53 @@ class CheckpointStatus(_message.Message):
     failures: int
     warning: str
     notes: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, owner: _Optional[str] = ..., created_ms: _Optional[int] = ..., version: _Optional[int] = ..., stored_ms: _Optional[int] = ..., newest: _Optional[str] = ..., failures: _Optional[int] = ..., warning: _Optional[str] = ..., notes: _Optional[_Iterable[str]] = ...) -> None: ...
+    goodput: CheckpointGoodput
+    def __init__(self, owner: _Optional[str] = ..., created_ms: _Optional[int] = ..., version: _Optional[int] = ..., stored_ms: _Optional[int] = ..., newest: _Optional[str] = ..., failures: _Optional[int] = ..., warning: _Optional[str] = ..., notes: _Optional[_Iterable[str]] = ..., goodput: _Optional[_Union[CheckpointGoodput, _Mapping]] = ...) -> None: ...
+
+class CheckpointGoodput(_message.Message):
+    __slots__ = ("computing_ms", "saving_ms", "lost", "saves", "storing_ms", "restart_count", "failures", "restarts")
+    COMPUTING_MS_FIELD_NUMBER: _ClassVar[int]
+    SAVING_MS_FIELD_NUMBER: _ClassVar[int]
+    LOST_FIELD_NUMBER: _ClassVar[int]
+    SAVES_FIELD_NUMBER: _ClassVar[int]
+    STORING_MS_FIELD_NUMBER: _ClassVar[int]
+    RESTART_COUNT_FIELD_NUMBER: _ClassVar[int]
+    FAILURES_FIELD_NUMBER: _ClassVar[int]
+    RESTARTS_FIELD_NUMBER: _ClassVar[int]
+    computing_ms: int
+    saving_ms: int
+    lost: RestartCost
+    saves: int
+    storing_ms: int
+    restart_count: int
+    failures: int
+    restarts: _containers.RepeatedCompositeFieldContainer[Restart]
+    def __init__(self, computing_ms: _Optional[int] = ..., saving_ms: _Optional[int] = ..., lost: _Optional[_Union[RestartCost, _Mapping]] = ..., saves: _Optional[int] = ..., storing_ms: _Optional[int] = ..., restart_count: _Optional[int] = ..., failures: _Optional[int] = ..., restarts: _Optional[_Iterable[_Union[Restart, _Mapping]]] = ...) -> None: ...
+
+class Restart(_message.Message):
+    __slots__ = ("at_ms", "cause", "cost")
+    AT_MS_FIELD_NUMBER: _ClassVar[int]
+    CAUSE_FIELD_NUMBER: _ClassVar[int]
+    COST_FIELD_NUMBER: _ClassVar[int]
+    at_ms: int
+    cause: str
+    cost: RestartCost
+    def __init__(self, at_ms: _Optional[int] = ..., cause: _Optional[str] = ..., cost: _Optional[_Union[RestartCost, _Mapping]] = ...) -> None: ...
+
+class RestartCost(_message.Message):
+    __slots__ = ("finding_ms", "restoring_ms", "starting_ms", "repeating_ms")
+    FINDING_MS_FIELD_NUMBER: _ClassVar[int]
+    RESTORING_MS_FIELD_NUMBER: _ClassVar[int]
+    STARTING_MS_FIELD_NUMBER: _ClassVar[int]
+    REPEATING_MS_FIELD_NUMBER: _ClassVar[int]
+    finding_ms: int
+    restoring_ms: int
+    starting_ms: int
+    repeating_ms: int
+    def __init__(self, finding_ms: _Optional[int] = ..., restoring_ms: _Optional[int] = ..., starting_ms: _Optional[int] = ..., repeating_ms: _Optional[int] = ...) -> None: ...
 
 class CheckpointUpdate(_message.Message):
-    __slots__ = ("begin", "commit", "warning", "note", "refusal", "discard", "damaged_version")
+    __slots__ = ("begin", "commit", "warning", "note", "refusal", "discard", "damaged_version", "progress")
     BEGIN_FIELD_NUMBER: _ClassVar[int]
     COMMIT_FIELD_NUMBER: _ClassVar[int]
     WARNING_FIELD_NUMBER: _ClassVar[int]
@@ -336,6 +380,7 @@ class CheckpointUpdate(_message.Message):
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
     DISCARD_FIELD_NUMBER: _ClassVar[int]
     DAMAGED_VERSION_FIELD_NUMBER: _ClassVar[int]
+    PROGRESS_FIELD_NUMBER: _ClassVar[int]
     begin: bool
     commit: SnapshotCommit
     warning: str
@@ -343,10 +388,25 @@ class CheckpointUpdate(_message.Message):
     refusal: str
     discard: bool
     damaged_version: int
-    def __init__(self, begin: bool = ..., commit: _Optional[_Union[SnapshotCommit, _Mapping]] = ..., warning: _Optional[str] = ..., note: _Optional[str] = ..., refusal: _Optional[str] = ..., discard: bool = ..., damaged_version: _Optional[int] = ...) -> None: ...
+    progress: ProgramProgress
+    def __init__(self, begin: bool = ..., commit: _Optional[_Union[SnapshotCommit, _Mapping]] = ..., warning: _Optional[str] = ..., note: _Optional[str] = ..., refusal: _Optional[str] = ..., discard: bool = ..., damaged_version: _Optional[int] = ..., progress: _Optional[_Union[ProgramProgress, _Mapping]] = ...) -> None: ...
+
+class ProgramProgress(_message.Message):
+    __slots__ = ("start_age_ms", "has_steps", "first_step_age_ms", "last_step_age_ms", "has_ended")
+    START_AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    HAS_STEPS_FIELD_NUMBER: _ClassVar[int]
+    FIRST_STEP_AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    LAST_STEP_AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    HAS_ENDED_FIELD_NUMBER: _ClassVar[int]
+    start_age_ms: int
+    has_steps: bool
+    first_step_age_ms: int
+    last_step_age_ms: int
+    has_ended: bool
+    def __init__(self, start_age_ms: _Optional[int] = ..., has_steps: bool = ..., first_step_age_ms: _Optional[int] = ..., last_step_age_ms: _Optional[int] = ..., has_ended: bool = ...) -> None: ...
 
 class SnapshotCommit(_message.Message):
-    __slots__ = ("manifest_artifact", "is_tree", "chunk_artifacts", "newest", "has_new_checkpoint", "is_final", "tree_bytes")
+    __slots__ = ("manifest_artifact", "is_tree", "chunk_artifacts", "newest", "has_new_checkpoint", "is_final", "tree_bytes", "age_ms", "pause_ms")
     MANIFEST_ARTIFACT_FIELD_NUMBER: _ClassVar[int]
     IS_TREE_FIELD_NUMBER: _ClassVar[int]
     CHUNK_ARTIFACTS_FIELD_NUMBER: _ClassVar[int]
@@ -354,6 +414,8 @@ class SnapshotCommit(_message.Message):
     HAS_NEW_CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
     IS_FINAL_FIELD_NUMBER: _ClassVar[int]
     TREE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    PAUSE_MS_FIELD_NUMBER: _ClassVar[int]
     manifest_artifact: int
     is_tree: bool
     chunk_artifacts: _containers.RepeatedScalarFieldContainer[int]
@@ -361,7 +423,9 @@ class SnapshotCommit(_message.Message):
     has_new_checkpoint: bool
     is_final: bool
     tree_bytes: int
-    def __init__(self, manifest_artifact: _Optional[int] = ..., is_tree: bool = ..., chunk_artifacts: _Optional[_Iterable[int]] = ..., newest: _Optional[str] = ..., has_new_checkpoint: bool = ..., is_final: bool = ..., tree_bytes: _Optional[int] = ...) -> None: ...
+    age_ms: int
+    pause_ms: int
+    def __init__(self, manifest_artifact: _Optional[int] = ..., is_tree: bool = ..., chunk_artifacts: _Optional[_Iterable[int]] = ..., newest: _Optional[str] = ..., has_new_checkpoint: bool = ..., is_final: bool = ..., tree_bytes: _Optional[int] = ..., age_ms: _Optional[int] = ..., pause_ms: _Optional[int] = ...) -> None: ...
 
 class Limits(_message.Message):
     __slots__ = ("memory_bytes", "processes", "cpu_milli")

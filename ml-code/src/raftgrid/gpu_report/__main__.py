@@ -48,7 +48,7 @@ def _interrupt(*_: Any) -> None:
 
 
 def _parse(words: Sequence[str] | None) -> argparse.Namespace:
-    about = "Train with kills on one or two GPUs for up to 30 minutes, and write a report."
+    about = "Train with kills on one or two GPUs for about 30 minutes, and write a report."
     parser = argparse.ArgumentParser("python -m raftgrid.gpu_report", description=about)
     add = parser.add_argument
     add("--output", type=Path, default="gpu-report.md", metavar="FILE", help="default: %(default)s")

@@ -20,7 +20,8 @@ from ..client import _gridctl, local_cluster
 from ..errors import RaftgridError
 from ._machine import Machine
 
-PART_LIMIT_S = 300
+PART_LIMIT_S = 900
+"""Under NCCL, a hang takes ten minutes."""
 WORKERS = ("worker-1", "worker-2")
 _POLL_S = 0.5
 
@@ -67,7 +68,6 @@ class Cluster:
         (self.folder / "checkpoints").mkdir(exist_ok=True)
         program = Path(_gridctl.program()).resolve().with_name("workerd")
         variables = {key: it for key, it in os.environ.items() if not key.startswith("RAFTGRID_")}
-        variables["NCCL_SOCKET_IFNAME"] = "lo"  # its default can be an interface behind a firewall
         with open(self.folder / f"{name}.log", "ab") as log:
             self._workers[name] = subprocess.Popen(
                 [program, *flags], env=variables, stdin=subprocess.DEVNULL, stdout=log, stderr=log

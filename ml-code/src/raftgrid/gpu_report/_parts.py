@@ -7,11 +7,12 @@ import sys
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from ..errors import RaftgridError
 from . import _cluster, _verdict
 from ._cluster import Cluster
 from ._machine import Machine
 from ._training import Training
-from ._verdict import Result
+from ._verdict import Kill, Result
 
 Part = Callable[[Cluster], Result]
 _TORCHRUN = "torchrun --detach --nnodes 2 --checkpoints out --resume-args {checkpoint}".split()
@@ -25,14 +26,26 @@ def run(part: Part, machine: Machine) -> Result:
         return Result("", f"{type(error).__name__}: {error}")
 
 
-def _with_kills(script: str, command: Sequence[str], cluster: Cluster) -> Result:
+def _with_kills(
+    script: str,
+    command: Sequence[str],
+    cluster: Cluster,
+    kill: Callable[[Training], Kill] = Training.kill,
+) -> Result:
     calm = Training(cluster, "calm", script)
     calm.submit(*command)
     expected = calm.finish()
     killed = Training(cluster, "killed", script, holds=True)
     killed.submit(*command)
-    kill = killed.kill()
-    return _verdict.of_kill(expected, killed.finish(), kill)
+    facts = kill(killed)
+    return _verdict.of_kill(expected, killed.finish(), facts)
+
+
+def _hang(training: Training) -> Kill:
+    facts, hang = training.hang()
+    if f"on node {_cluster.WORKERS[0]} is behind" not in hang["summary"]:
+        raise RaftgridError(f"the hang doesn't name its rank: {hang['summary']}\n{hang['stacks']}")
+    return facts
 
 
 def _one_shard(cluster: Cluster) -> Result:
@@ -58,6 +71,8 @@ def _sync(cluster: Cluster) -> Result:
 
 PARTS: dict[str, Part] = {
     "torchrun with DDP": partial(_with_kills, "ddp.py", _TORCHRUN),
+    "a killed rank": partial(_with_kills, "ddp.py", _TORCHRUN, kill=Training.kill_rank),
+    "a hung rank": partial(_with_kills, "ddp.py", _TORCHRUN, kill=_hang),
     "raftgrid.Run": partial(_with_kills, "loop.py", "train --shards 2".split()),
     "job.rounds()": partial(_with_kills, "rounds.py", "train --shards 2 --rounds 24".split()),
     "one shard, and no raftgrid": _one_shard,

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import re
 import shutil
+import signal
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -58,6 +60,25 @@ class Training:
         cluster.gridctl("dev", "restart", leader["killed"])
         cluster.start_worker(WORKERS[0])
         return Kill(_progress(job), was_alive, leader["leader"] not in (None, "", leader["killed"]))
+
+    def kill_rank(self) -> Kill:
+        """Kills one rank when both hold. The other one then waits for it in a collective."""
+        self._wait_until("the step of the kill", self._is_ready_for_kill)
+        progress = _progress(self._describe())
+        pid = (self.folder / f"held-{WORKERS[0]}").read_text()
+        was_alive = _is_alive(pid)
+        os.kill(int(pid), signal.SIGKILL)
+        (self.folder / "hold").unlink()
+        return Kill(progress, was_alive)
+
+    def hang(self) -> tuple[Kill, dict[str, Any]]:
+        """Lets one rank sleep in its step, until the job has restarted. Also returns the hang."""
+        self._wait_until("the step of the hang", self._is_ready_for_kill)
+        progress = _progress(self._describe())
+        (self.folder / f"hang-{WORKERS[0]}").touch()
+        (self.folder / "hold").unlink()
+        self._wait_until("the restart", lambda job: bool(job["hang"] and job["hang"]["restarted"]))
+        return Kill(progress, True), self._describe()["hang"]
 
     def finish(self) -> Outcome:
         """Waits for the end of the job. Raises RaftgridError if it or its audit fails."""

@@ -26,7 +26,8 @@ class Kill(NamedTuple):
     progress: str
     """The newest stored round or checkpoint at the kill, or ""."""
     hit_trainer: bool
-    changed_leader: bool
+    changed_leader: bool = True
+    """False if the part has killed the leader, and no other one was elected."""
 
 
 def of_kill(calm: Outcome, killed: Outcome, kill: Kill) -> Result:

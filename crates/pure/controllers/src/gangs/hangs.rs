@@ -16,7 +16,7 @@ use raftgrid_proto::v1::{Activity, Command_oneof_kind, Hang, ReportHang, TaskRow
 use raftgrid_state_machine::QUICK_RESTARTS;
 use raftgrid_state_machine::limits::RETRY_WINDOW_MS;
 
-use super::stacks::{Stacks, is_waiting};
+use super::stacks::{Stacks, is_waiting, recordings};
 use super::{is_stopping, open_members};
 use crate::limits::{
     ACTIVITY_VALID_MS, HANG_CHECK_MS, HANG_IDLE_FACTOR, HANG_PAUSE_FACTOR, HANG_RESTART_FACTOR,
@@ -100,7 +100,7 @@ impl Hangs {
                 let stacks = Stacks::new(&members, &activities);
                 report.summary =
                     format!("no progress for {}{}", pause(&activities), stacks.blame());
-                report.stacks = stacks.text();
+                report.stacks = recordings(&members, &activities) + &stacks.text();
                 member = stacks.member_behind().unwrap_or(member);
             }
         }

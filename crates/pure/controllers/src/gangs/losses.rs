@@ -122,7 +122,7 @@ impl Losses {
 /// Without another place for the member, the gang may as well wait for its machine to return.
 fn is_restart_useful(view: &View, member: &TaskRow) -> bool {
     let may_shrink = member.get_task().get_gang_place().world_size > member.get_gang().min_members;
-    may_shrink || is_stopping(member) || view.has_spare_node(member)
+    may_shrink || is_stopping(member) || view.spare_nodes(member).next().is_some()
 }
 
 fn interval_ms(config: &Config) -> Millis {

@@ -2,16 +2,21 @@
 //!
 //! * `losses`: a machine has lost its power or its network.
 //! * `hangs`: the ranks are alive, and make no progress.
+//! * `standbys`: an idle node prepares to replace a machine.
 
 mod hangs;
 mod losses;
 mod stacks;
+mod standbys;
 
-use raftgrid_proto::v1::{AttemptEnd, Phase, TaskRow};
+use raftgrid_proto::v1::{AttemptEnd, CheckpointsRow, Phase, TaskRow};
 
 use self::hangs::Hangs;
 use self::losses::{Loss, Losses, is_watched};
-use crate::outbox::Outbox;
+use self::standbys::Standbys;
+use crate::liveness::Liveness;
+use crate::outbox::{Outbox, Subject};
+use crate::scheduler::preempt;
 use crate::step_context::StepContext;
 use crate::types::{Heartbeat, HeartbeatAnswer, Millis};
 use crate::view::View;
@@ -20,13 +25,29 @@ use crate::view::View;
 pub(crate) struct Gangs {
     losses: Losses,
     hangs: Hangs,
+    standbys: Standbys,
 }
 
 impl Gangs {
     /// Call it at the arrival of a heartbeat from a registered process.
-    pub(crate) fn hear(&mut self, context: &StepContext<'_>, heartbeat: &Heartbeat) {
+    pub(crate) fn hear(
+        &mut self,
+        context: &StepContext<'_>,
+        heartbeat: &Heartbeat,
+        outbox: &mut Outbox,
+    ) {
         self.losses.hear(context, heartbeat);
         self.hangs.hear(context, heartbeat);
+        pass_on_notice(context.view, heartbeat, outbox);
+    }
+
+    /// Call it when the row of a task has changed.
+    pub(crate) fn on_task(&mut self, view: &View, task: u64) {
+        self.standbys.on_task(view, task);
+    }
+
+    pub(crate) fn on_checkpoints(&mut self, view: &View, row: &CheckpointsRow) {
+        self.standbys.on_checkpoints(view, row);
     }
 
     /// Call it when the row of a node has changed.
@@ -44,6 +65,7 @@ impl Gangs {
         answer: &mut HeartbeatAnswer,
     ) {
         self.losses.instruct(context, node_id, answer);
+        answer.standby_for = self.standbys.attempt_for(context.view, node_id);
         let is_hopeless = |(task_id, _): &&(String, u64)| {
             context.view.task_by_id(task_id).is_some_and(|(_, row)| is_broken(context.view, row))
         };
@@ -54,10 +76,26 @@ impl Gangs {
     pub(crate) fn step(
         &mut self,
         context: &StepContext<'_>,
+        liveness: &Liveness,
         outbox: &mut Outbox,
     ) -> (Vec<Loss>, Option<Millis>) {
+        self.standbys.step(context, liveness, outbox);
         let (losses, wake) = self.losses.find(context);
         (losses, wake.into_iter().chain(self.hangs.step(context, outbox)).min())
+    }
+}
+
+/// Stops the whole gang of a member whose worker leaves. Its ranks can only save together.
+fn pass_on_notice(view: &View, heartbeat: &Heartbeat, outbox: &mut Outbox) {
+    let node_id = &heartbeat.node_id;
+    for (task_id, epoch) in &heartbeat.returning {
+        let Some((task, row)) = view.task_by_id(task_id) else { continue };
+        let is_own = row.open_epoch == *epoch && row.get_task().assigned_node_id == *node_id;
+        let has_peers = row.get_task().get_gang_place().world_size > 1;
+        if is_own && has_peers && !is_stopping(row) && outbox.is_free(&Subject::Task(task)) {
+            let reason = format!("node {node_id} is leaving");
+            outbox.put(Subject::Task(task), preempt(row, *epoch, &reason));
+        }
     }
 }
 
@@ -73,19 +111,19 @@ fn is_stopping(member: &TaskRow) -> bool {
     member.get_task().phase == Phase::PHASE_STOPPING
 }
 
-/// Whether the member's gang has lost a machine, or hangs. Its ranks then wait in a collective, and
-/// would only use up their grace period.
+/// Whether the member's gang has lost a machine or a rank, or hangs. Its ranks then wait in a
+/// collective, and would only use up their grace period.
 fn is_broken(view: &View, member: &TaskRow) -> bool {
     if member.gang.is_none() {
         return false;
     }
     let generation = member.get_task().get_gang_place().generation;
-    let job = view.jobs.get(&member.job_sequence).map(|job| job.row.get_job());
+    let Some(job) = view.jobs.get(&member.job_sequence).map(|job| &job.row) else { return false };
     let is_lost = |row: &TaskRow| {
         row.get_task().lease_epoch == member.open_epoch
             && row.attempts.last().is_some_and(|attempt| attempt.end == AttemptEnd::ATTEMPT_LOST)
     };
-    let has_hung = job.is_some_and(|job| job.get_hang().restarted_generation == generation);
-    (has_hung && generation != 0)
-        || (is_watched(member) && view.tasks_of_job(member.job_sequence).any(|(_, it)| is_lost(it)))
+    let has_hung = generation != 0 && job.get_job().get_hang().restarted_generation == generation;
+    let has_lost_one = || view.tasks_of_job(member.job_sequence).any(|(_, it)| is_lost(it));
+    has_hung || (is_watched(member) && (job.has_gang_failure() || has_lost_one()))
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use raftgrid_proto::limits::HANG_STACKS_BYTES_MAX;
+use raftgrid_proto::outputs::artifact_of_recording;
 use raftgrid_proto::v1::{Activity, RankStack, TaskRow};
 
 /// A rank whose innermost frame has one of these waits for its peers or for its GPU.
@@ -91,6 +92,17 @@ impl<'a> Stacks<'a> {
         }
         text
     }
+}
+
+/// Returns a line on the dumps of the flight recorder, or "" if there are none.
+pub(super) fn recordings(members: &[&TaskRow], activities: &[&Activity]) -> String {
+    let mut all = members.iter().zip(activities).flat_map(|(member, activity)| {
+        activity.recorded_ranks.iter().map(|rank| (&member.get_task().task_id, *rank))
+    });
+    let Some((task_id, rank)) = all.next() else { return String::new() };
+    let first = artifact_of_recording(task_id, rank);
+    let count = all.count() + 1;
+    format!("flight recorder: {count} dumps, stored when the attempt ends; the first is {first}\n")
 }
 
 pub(super) fn is_waiting(frames: &str) -> bool {

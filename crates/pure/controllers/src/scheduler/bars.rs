@@ -23,7 +23,7 @@ pub(super) fn avoided_nodes(view: &View, task: &TaskRow, cluster_ms: u64) -> Vec
 /// A gang needs all its nodes unless another one is free, so it never waits for one.
 fn avoided_by_gang(view: &View, member: &TaskRow, cluster_ms: u64) -> Vec<Avoided> {
     let holes = black_holes(view, member.job_sequence, cluster_ms);
-    if holes.is_empty() || !view.has_spare_node(member) {
+    if holes.is_empty() || view.spare_nodes(member).next().is_none() {
         return Vec::new();
     }
     let avoided =

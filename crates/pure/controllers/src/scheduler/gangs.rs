@@ -79,14 +79,15 @@ impl Gangs {
         ready.unwrap_or_default()
     }
 
-    /// Returns the places of the gang's newest placement, ordered by rank. A member that it left
-    /// out has an older place, and that node may have had another rank since.
+    /// Returns the places of the gang's newest placement, ordered by rank, and then its standby. A
+    /// member that it left out has an older place, and that node may have had another rank since.
     pub(super) fn places(&self, job: u64) -> Vec<Place> {
         let all = || self.by_job.get(&job).into_iter().flat_map(|gang| gang.places.values());
         let newest = all().map(|place| place.generation).max();
         let mut places: Vec<Place> =
             all().filter(|place| Some(place.generation) == newest).cloned().collect();
         places.sort_by_key(|place| place.rank);
+        places.extend(places.iter().find_map(Place::standby));
         places
     }
 

@@ -15,6 +15,8 @@ pub(super) struct Place {
     pub(super) generation: u64,
     pub(super) rank: usize,
     pub(super) node_id: String,
+    /// The node that has prepared to replace a machine of the gang, or "".
+    pub(super) standby_node_id: String,
 }
 
 impl Place {
@@ -31,7 +33,14 @@ impl Place {
             return None;
         }
         let rank = place.rank as usize;
-        Some(Self { generation: place.generation, rank, node_id: node_id.clone() })
+        let standby_node_id = row.standby_node_id.clone();
+        Some(Self { generation: place.generation, rank, node_id: node_id.clone(), standby_node_id })
+    }
+
+    /// Returns the standby node as a place with a rank that no gang has.
+    pub(super) fn standby(&self) -> Option<Self> {
+        let node_id = Some(self.standby_node_id.clone()).filter(|it| !it.is_empty())?;
+        Some(Self { rank: usize::MAX, node_id, ..self.clone() })
     }
 }
 

@@ -49,6 +49,7 @@ pub(crate) struct View {
     /// From the last Meta row.
     pub(crate) cluster_time_ms: u64,
     pub(crate) cluster_version: u64,
+    pub(crate) lacks_leases: bool,
     /// Open tasks by sequence, without payload and result.
     pub(crate) tasks: BTreeMap<u64, TaskRow>,
     task_ids: BTreeMap<String, u64>,
@@ -235,6 +236,7 @@ impl View {
         if let Some(row) = decode::<MetaRow>(value)? {
             self.cluster_time_ms = self.cluster_time_ms.max(row.cluster_time_ms);
             self.cluster_version = row.cluster_version;
+            self.lacks_leases = row.lacks_leases;
         }
         Ok(Touched::Meta)
     }
@@ -299,15 +301,20 @@ impl View {
         self.avoided.get(&task).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether a node outside of the newest placement of this member's gang has room for it.
-    pub(crate) fn has_spare_node(&self, member: &TaskRow) -> bool {
+    /// Returns the nodes outside of the newest placement of this member's gang that have room for
+    /// it.
+    pub(crate) fn spare_nodes<'a>(
+        &'a self,
+        member: &'a TaskRow,
+    ) -> impl Iterator<Item = &'a NodeRow> {
         let task = member.get_task();
         let members = self.tasks_of_job(member.job_sequence).map(|(_, row)| row);
         let placed = members.filter(|row| row.get_task().lease_epoch == task.lease_epoch);
         let used =
             BTreeSet::from_iter(placed.filter_map(|row| Some(&row.attempts.last()?.node_id)));
         let fits = |node: &Node| eligible(task, node).and_then(|()| has_room(task, node)).is_ok();
-        self.nodes.iter().any(|(node_id, row)| !used.contains(node_id) && fits(row.get_node()))
+        let is_spare = move |node: &Node| !used.contains(&node.node_id) && fits(node);
+        self.nodes.values().filter(move |row| is_spare(row.get_node()))
     }
 
     fn forget_task(&mut self, sequence: u64) {

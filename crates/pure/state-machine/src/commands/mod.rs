@@ -18,7 +18,7 @@ use raftgrid_proto::v1::Command_oneof_kind as Kind;
 
 use crate::error::{Fault, Handled};
 use crate::machine::Machine;
-use crate::versions::{QUICK_RESTARTS, TREES, WHOLE_LOGS};
+use crate::versions::{QUICK_RESTARTS, RESTART_COSTS, TREES, WHOLE_LOGS};
 
 pub(crate) use access::tokens::check_proof;
 pub use artifacts::artifact_deletion::{BUNDLE_KIND, LOG_KIND, SHARD_STATE_KIND, UPDATE_KIND};
@@ -54,6 +54,8 @@ pub fn minimum_version(kind: &Kind) -> u64 {
         }
         Kind::write_log(_) => WHOLE_LOGS,
         Kind::report_hang(_) | Kind::report_gpus(_) | Kind::clear_gpu_faults(_) => QUICK_RESTARTS,
+        Kind::name_standby(_) => RESTART_COSTS,
+        Kind::update_checkpoints(it) if it.get_update().has_progress() => RESTART_COSTS,
         Kind::add_fragment(_)
         | Kind::commit_tree(_)
         | Kind::share_artifact(_)
@@ -180,6 +182,7 @@ fn handle(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
         Kind::report_result(command) => tasks::task_results::report(machine, command),
         Kind::expire_lease(command) => tasks::task_results::expire(machine, command),
         Kind::report_hang(command) => tasks::hangs::report(machine, command),
+        Kind::name_standby(command) => tasks::standbys::name(machine, command),
         Kind::cancel_task(command) => tasks::task_stops::cancel(machine, command),
         Kind::retry_task(command) => tasks::task_stops::retry(machine, command),
         Kind::suspend_task(command) => tasks::task_holds::suspend(machine, command),

@@ -402,3 +402,60 @@ fn a_hang_is_shown_until_it_ends_and_its_restart_counts_as_a_failure() {
     let job = gang.world.job(JOB);
     assert_eq!((job.get_hang().restarts, job.gang_user_failures), (1, 1));
 }
+
+#[test]
+fn a_restart_has_its_cause_and_its_costs_and_all_times_add_up() {
+    let mut gang = Gang::start();
+    let began_ms = gang.world.now_ms;
+    let progress = |gang: &mut Gang, after_ms, [start, first, last]: [u64; 3], has_ended| {
+        gang.world.now_ms += after_ms;
+        let progress = ProgramProgress {
+            start_age_ms: start,
+            has_steps: true,
+            first_step_age_ms: first,
+            last_step_age_ms: last,
+            has_ended,
+            ..ProgramProgress::default()
+        };
+        gang.world.ok(update(&member(JOB, 0), gang.epoch, Update::progress(progress)));
+    };
+    progress(&mut gang, 5_000, [4_000, 0, 0], false);
+    gang.world.now_ms += 62_000;
+    let Update::commit(commit) = snapshot(&mut gang.world, &[]) else { unreachable!() };
+    let commit = SnapshotCommit { age_ms: 2_000, pause_ms: 3_000, ..commit };
+    gang.world.ok(update(&member(JOB, 0), gang.epoch, Update::commit(commit)));
+    progress(&mut gang, 20_000, [0, 0, 7_000], true);
+    gang.lose_a_machine();
+    gang.place();
+    progress(&mut gang, 9_000, [6_000, 0, 0], false);
+
+    let reply = gang.world.ok(update(&member(JOB, 0), gang.epoch, Update::begin(true)));
+    let mut response = UpdateCheckpointsResponse::parse_from_bytes(&reply.data).expect("decodes");
+    let goodput = response.take_status().take_goodput();
+    let [restart] = goodput.get_restarts() else { panic!("{goodput:?}") };
+    assert_eq!(restart.cause, "lease expired");
+    let seconds = |ms: u64| (ms + 500) / 1_000;
+    assert_eq!(restart.get_cost().parts().map(|(_, ms)| seconds(ms)), [7, 3, 6, 15]);
+    assert_eq!([goodput.computing_ms, goodput.saving_ms].map(seconds), [57, 3]);
+    let all_ms = goodput.computing_ms + goodput.losses().map(|(_, ms)| ms).sum::<u64>();
+    // It has waited one second for its nodes.
+    assert_eq!(seconds(all_ms) + 1, seconds(gang.world.now_ms - began_ms));
+}
+
+#[test]
+fn a_standby_belongs_to_one_attempt() {
+    let mut gang = Gang::start();
+    let name = |epoch, node_id: &str| {
+        let task_id = member(JOB, 0);
+        let node_id = node_id.to_owned();
+        Kind::name_standby(NameStandby { task_id, epoch, node_id, ..NameStandby::default() })
+    };
+    let first = gang.epoch;
+    gang.world.must(name(first, "unknown"), Outcome::NOT_FOUND);
+    gang.world.ok(name(first, "node-b"));
+    assert_eq!(gang.world.row(&member(JOB, 0)).standby_node_id, "node-b");
+    gang.fail();
+    gang.place();
+    assert_eq!(gang.world.row(&member(JOB, 0)).standby_node_id, "");
+    gang.world.must(name(first, "node-b"), Outcome::STALE_LEASE);
+}

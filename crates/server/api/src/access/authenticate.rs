@@ -211,9 +211,10 @@ fn verify_task(rows: &dyn Rows, claim: &TaskClaim<'_>) -> Result<CallerIdentity,
     let worker = row.take_token();
     let mut task =
         leased_task(rows, claim.task_id, claim.lease_epoch, &worker.node_id)?.take_task();
+    let is_standby = task.assigned_node_id != worker.node_id;
     Ok(CallerIdentity {
         principal: task.take_principal(),
-        role: AccessRole::ROLE_TASK,
+        role: if is_standby { AccessRole::ROLE_READER } else { AccessRole::ROLE_TASK },
         proof: ProofKind::PROOF_TOKEN,
         token_id: worker.token_id,
         node_id: worker.node_id,
@@ -229,7 +230,7 @@ pub(super) fn recheck(rows: &dyn Rows, identity: &CallerIdentity) -> Result<(), 
         return check_expiry(identity.expires_ms, unix_ms());
     }
     valid_row(rows, &identity.token_id)?;
-    if identity.role == AccessRole::ROLE_TASK {
+    if !identity.task_id.is_empty() {
         leased_task(rows, &identity.task_id, identity.lease_epoch, &identity.node_id)?;
     }
     Ok(())
@@ -256,6 +257,7 @@ fn check_expiry(expires_ms: u64, now_ms: u64) -> Result<(), Refusal> {
     )))
 }
 
+/// The node must run the attempt, or be its standby.
 fn leased_task(
     rows: &dyn Rows,
     task_id: &str,
@@ -264,7 +266,9 @@ fn leased_task(
 ) -> Result<TaskRow, Refusal> {
     let row = views::task_row(rows, task_id)?;
     row.filter(|row| {
-        epoch != 0 && row.open_epoch == epoch && row.get_task().assigned_node_id == node_id
+        let nodes = [&row.get_task().assigned_node_id, &row.standby_node_id];
+        let is_named = !node_id.is_empty() && nodes.iter().any(|it| *it == node_id);
+        epoch != 0 && row.open_epoch == epoch && is_named
     })
     .ok_or_else(|| Refusal::Lease("the task token has ended with the lease of its task".to_owned()))
 }

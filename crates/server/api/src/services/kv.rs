@@ -208,6 +208,9 @@ async fn delete(
 
 async fn list(core: Arc<Core>, context: Context, request: ListRequest) -> Answer<ListResponse> {
     let limit = validate::page(request.get_limit());
+    if request.wait_ms > 0 {
+        wait_for_newer_key(&core, &context, &request, limit).await?;
+    }
     for _ in 0..limits::VALUE_READS_MAX {
         let view = read(&core, Consistency::LINEARIZABLE).await?;
         let prefix = request.get_prefix();
@@ -230,6 +233,24 @@ async fn list(core: Arc<Core>, context: Context, request: ListRequest) -> Answer
         request.get_prefix()
     );
     Err(CallError::Unavailable(why).into())
+}
+
+/// Returns at once if the page has a key after the request's revision, and else at the next change.
+async fn wait_for_newer_key(
+    core: &Arc<Core>,
+    context: &Context,
+    request: &ListRequest,
+    limit: usize,
+) -> Answer<()> {
+    let _permit = core.watches.admit()?;
+    let ListRequest { prefix, page_token, after_revision, wait_ms, .. } = request;
+    let view = read(core, Consistency::LOCAL).await?;
+    let page = views::list_kv(&*view.rows, context.group(), prefix, page_token, limit, false)?;
+    if page.keys.iter().all(|key| key.revision <= *after_revision) {
+        let time = Duration::from_millis((*wait_ms).into()).min(limits::KV_LIST_WAIT_MAX);
+        wait_for_change(core, view.position, Some(watched::kv(prefix)), time).await;
+    }
+    Ok(())
 }
 
 /// Fetches the out-of-line values of a page. Returns false if one of them was overwritten in

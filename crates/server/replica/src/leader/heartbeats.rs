@@ -17,13 +17,15 @@ pub(super) fn to_heartbeat(request: HeartbeatRequest) -> Heartbeat {
         request.measurements.into_iter().filter(|it| it.task_id.len() <= ID_BYTES_MAX);
     let silent_nodes = request.silent_nodes.into_iter().filter(|it| it.len() <= ID_BYTES_MAX);
     let gpu_problems = request.gpu_problems.into_iter().filter(|it| it.id.len() <= ID_BYTES_MAX);
+    let pair = |lease: &Lease| (lease.task_id.clone(), lease.epoch);
     Heartbeat {
         gpu_problems: gpu_problems.take(GPUS_MAX as usize).map(shortened).collect(),
         probe_port: u16::try_from(request.probe_port).unwrap_or(0),
         silent_nodes: silent_nodes.take(NEIGHBORS_MAX).collect(),
         activities: request.activities.into_iter().take(MEASUREMENTS_MAX).map(limited).collect(),
         measurements: measurements.take(MEASUREMENTS_MAX).collect(),
-        held: request.held.iter().map(|lease| (lease.task_id.clone(), lease.epoch)).collect(),
+        held: request.held.iter().map(pair).collect(),
+        returning: request.returning.iter().take(request.held.len()).map(pair).collect(),
         boot_nonce: request.boot_nonce,
         generation: request.generation,
         incarnation: request.incarnation,
@@ -40,6 +42,7 @@ fn limited(mut activity: Activity) -> Activity {
         it.frames.len() <= RANK_STACK_BYTES_MAX && it.ranks.len() <= GPUS_MAX as usize
     };
     let stacks = activity.take_stacks().into_iter().filter(is_small).take(RANK_STACKS_MAX);
+    activity.recorded_ranks.truncate(GPUS_MAX as usize);
     Activity { stacks: stacks.collect(), ..activity }
 }
 
@@ -92,6 +95,7 @@ pub(super) fn to_response(answer: HeartbeatAnswer) -> HeartbeatResponse {
     response.set_stopping(leases(answer.stopping));
     response.set_aborting(leases(answer.aborting));
     response.set_neighbors(answer.neighbors.into());
+    response.standby_for = leases(Vec::from_iter(answer.standby_for)).pop().into();
     response.set_leader_check_ms(answer.leader_check_ms);
     response.set_not_renewed(leases(answer.not_renewed));
     response

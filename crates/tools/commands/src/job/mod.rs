@@ -42,6 +42,7 @@ use structopt::StructOpt;
 use crate::audit::model_text;
 use crate::context::Context;
 use crate::task::brief::brief;
+use crate::task::restart_costs;
 use crate::task::{checkpoints, task_table};
 
 #[derive(Debug, StructOpt)]
@@ -322,6 +323,9 @@ fn show(context: &Context, response: &GetJobResponse, waits: String) {
     json["waits"] = waits.as_str().into();
     json["checkpoints"] = checkpoints::json(response.checkpoints.as_ref());
     json["hang"] = hang::json(job);
+    if response.has_checkpoints() {
+        json["goodput"] = restart_costs::json(response.checkpoints.as_ref());
+    }
     json["tasks"] = Value::Array(response.get_tasks().iter().map(task_table::json).collect());
     let mut pairs = vec![
         ("job", job.get_job_id().to_owned()),
@@ -338,6 +342,7 @@ fn show(context: &Context, response: &GetJobResponse, waits: String) {
         pairs.extend(goodput::lines(job));
     }
     pairs.extend(checkpoints::lines(response.checkpoints.as_ref()));
+    pairs.extend(restart_costs::lines(response.checkpoints.as_ref()));
     pairs.extend(hang::lines(job));
     pairs.extend(job.calls.iter().flat_map(calls::lines));
     if let Some(counts) = job.elements.as_ref() {

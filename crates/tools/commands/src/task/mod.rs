@@ -6,6 +6,7 @@ mod measurement;
 pub mod placement;
 pub mod queue;
 pub mod resources;
+pub(crate) mod restart_costs;
 pub mod run;
 pub mod spec_flags;
 pub(crate) mod task_table;
@@ -192,8 +193,10 @@ fn show(
         ("pending", task.get_pending_reason().to_owned()),
     ];
     pairs.extend(checkpoints::lines(snapshots));
+    pairs.extend(restart_costs::lines(snapshots));
     let mut json = task_table::json(task);
     json["checkpoints"] = checkpoints::json(snapshots);
+    json["goodput"] = restart_costs::json(snapshots);
     json["uses"] = measurement::json(used);
     if let (Some(explanation), Value::Object(fields)) = (explanation, &mut json) {
         fields.extend(explanation_json(explanation));

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use raftgrid_os::clock::boottime_ms;
 use raftgrid_proto::exit_code;
+use raftgrid_proto::groups::{group_of, key_prefix};
 use raftgrid_proto::v1::{
     CheckpointSpec, CheckpointUpdate_oneof_kind as Update, Task, UpdateCheckpointsResponse,
 };
@@ -14,7 +15,7 @@ use crate::control_plane::{ControlPlane, ControlPlaneError, control_plane_of};
 use crate::executor::LeaseId;
 use crate::files::logs::AttemptLog;
 use crate::files::workspace;
-use crate::limits::{GANG_POLL_MS, GANG_POLL_SHARE};
+use crate::limits::{CHECKPOINT_POLL_MS, GANG_POLL_MS, GANG_POLL_SHARE};
 use crate::machine::task_user::{TaskUser, act_as};
 use crate::process::control::Control;
 use crate::process::output::one_line;
@@ -78,13 +79,19 @@ impl<'a> CheckpointAttempt<'a> {
         self.shared.free_space(bytes, None);
     }
 
-    /// Repeats a step with the other members until it returns something. The job says if the
-    /// cluster is too full for their messages.
+    /// The beginning of the keys with the messages of the gang.
+    pub(super) fn key_prefix(&self) -> String {
+        let of_group = key_prefix(group_of(&self.task.principal));
+        format!("{of_group}checkpoints/{}/", self.task.job_id)
+    }
+
+    /// Repeats a step at each message of the other members, until it returns something. The job
+    /// says if the cluster is too full for their messages.
     pub(super) fn wait_for<T>(
         &self,
         mut step: impl FnMut() -> Result<Option<T>, ControlPlaneError>,
     ) -> Result<T, SetupError> {
-        let began_ms = boottime_ms();
+        let mut revision = 0;
         let mut has_warned = false;
         loop {
             let mut warn = |error: &ControlPlaneError| {
@@ -97,10 +104,24 @@ impl<'a> CheckpointAttempt<'a> {
             if let Some(result) = self.control.retry(|| step().inspect_err(&mut warn))? {
                 return Ok(result);
             }
-            if !self.control.pause(pause_since(began_ms)) {
+            revision = self.wait_for_message(revision);
+            if self.control.stopped() {
                 return Err(SetupError::new(exit_code::CANCELLED, "stopped before it was started"));
             }
         }
+    }
+
+    /// Returns the revision of the newest message, once it is above `revision`. It returns earlier
+    /// after a short time, so that a stop needn't wait.
+    fn wait_for_message(&self, revision: u64) -> u64 {
+        let time = Duration::from_millis(CHECKPOINT_POLL_MS);
+        let newest = self.control_plane().watch_keys(&self.key_prefix(), revision, time);
+        let newest = newest.unwrap_or(revision);
+        // The call has failed, or an older replica hasn't waited.
+        if newest <= revision {
+            self.control.pause_unless_killed(Duration::from_millis(*GANG_POLL_MS.start()));
+        }
+        newest
     }
 
     /// Adds a line to the task's log.

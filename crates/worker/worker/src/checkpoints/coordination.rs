@@ -12,6 +12,7 @@ use raftgrid_trees::{KnownPages, TransferError, paths};
 
 use super::attempt::CheckpointAttempt;
 use super::mailbox::Mailbox;
+use super::step_times::StepTimes;
 use super::upload::Uplink;
 use crate::control_plane::ControlPlaneError;
 
@@ -27,6 +28,10 @@ pub(super) struct Coordination<'a> {
     /// The warning that the cluster has.
     warning: Option<String>,
     has_refused: bool,
+    /// The serial of the newest order, and when it was made.
+    ordered: (u64, u64),
+    /// The longest pause of the program since the last checkpoint.
+    pause_ms: u64,
 }
 
 impl<'a> Coordination<'a> {
@@ -40,6 +45,8 @@ impl<'a> Coordination<'a> {
             notes: BTreeSet::new(),
             warning: None,
             has_refused: false,
+            ordered: (0, 0),
+            pause_ms: 0,
         }
     }
 
@@ -49,6 +56,7 @@ impl<'a> Coordination<'a> {
         mailbox: &mut Mailbox,
         own: &Member,
         lost: &BTreeSet<u32>,
+        step_times: &mut StepTimes,
     ) -> Result<Option<&Plan>, ControlPlaneError> {
         if self.has_refused {
             return Err(ControlPlaneError::StaleLease("the task was refused".to_owned()));
@@ -57,10 +65,15 @@ impl<'a> Coordination<'a> {
         if std::mem::replace(&mut self.own_revision, own.revision()) != own.revision() {
             self.coordinator.receive(0, own.report());
         }
+        self.pause_ms = self.pause_ms.max(step_times.take_pause_ms());
         for action in self.coordinator.step(boottime_ms(), lost) {
             self.act(action);
         }
         let plan = self.coordinator.plan();
+        let serial = plan.and_then(|plan| plan.order.as_ref()).map(|order| order.serial);
+        if let Some(serial) = serial.filter(|serial| *serial != self.ordered.0) {
+            self.ordered = (serial, boottime_ms());
+        }
         mailbox.send_plan(plan).map(|()| plan)
     }
 
@@ -107,12 +120,15 @@ impl<'a> Coordination<'a> {
             has_new_checkpoint,
             is_final,
             tree_bytes: tree.total_bytes(),
+            age_ms: boottime_ms() - self.ordered.1,
+            pause_ms: self.pause_ms,
             ..SnapshotCommit::default()
         };
         let status = self.attempt.update(Update::commit(commit))?.take_status();
         self.pages = pages;
         if has_new_checkpoint {
             self.warning = None;
+            self.pause_ms = 0;
         }
         let what = if has_new_checkpoint { &status.newest } else { "the folder" };
         self.attempt.say(&format!(

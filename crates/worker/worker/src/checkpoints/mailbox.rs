@@ -6,7 +6,6 @@ use raftgrid_checkpoints::core::member::Member;
 use raftgrid_checkpoints::core::messages::{Order, Plan, Report};
 use raftgrid_checkpoints::core::patches::{Inbox, Outbox, Patch};
 use raftgrid_os::clock::boottime_ms;
-use raftgrid_proto::groups::{group_of, key_prefix};
 use raftgrid_proto::v1::{Task, TaskStatus};
 use serde::{Deserialize, Serialize};
 
@@ -57,13 +56,12 @@ pub(super) struct Mailbox {
 impl Mailbox {
     pub(super) fn new(attempt: CheckpointAttempt<'_>) -> Self {
         let task = attempt.task;
-        let prefix = key_prefix(group_of(&task.principal));
         Self {
             keys: Keys {
                 control_plane: attempt.control_plane(),
                 lease: attempt.lease.clone(),
                 job_id: task.job_id.clone(),
-                prefix: format!("{prefix}checkpoints/{}/", task.job_id),
+                prefix: attempt.key_prefix(),
             },
             rank: attempt.rank(),
             members: attempt.members(),

@@ -15,12 +15,13 @@ use raftgrid_checkpoints::files::local_disk::LocalDisk;
 use raftgrid_checkpoints::files::open_files::open_for_writing;
 use raftgrid_os::clock::boottime_ms;
 use raftgrid_proto::limits::STORING_MS_MAX;
-use raftgrid_proto::v1::StartTaskRequest;
+use raftgrid_proto::v1::{CheckpointUpdate_oneof_kind as Update, StartTaskRequest};
 
 use super::attempt::{CheckpointAttempt, pause_since};
 use super::coordination::Coordination;
 use super::folder::CheckpointFolder;
 use super::mailbox::Mailbox;
+use super::step_times::StepTimes;
 use super::upload::{RunningUpload, Uplink, Uploader, Uploads};
 use crate::control_plane::ControlPlaneError;
 use crate::executor::Input;
@@ -29,7 +30,7 @@ use crate::limits::{
     CHECKPOINT_RESCAN_MS,
 };
 use crate::process::task_data::{SetupError, os_error};
-use crate::progress::FolderProgress;
+use crate::progress::{FolderProgress, Steps};
 
 const POLL: Duration = Duration::from_millis(CHECKPOINT_POLL_MS);
 
@@ -66,6 +67,7 @@ pub(crate) struct Member<'a> {
     /// When it scans the folder even without an announced change.
     rescan_ms: u64,
     last_error: String,
+    step_times: StepTimes,
 }
 
 impl<'a> Member<'a> {
@@ -111,6 +113,7 @@ impl<'a> Member<'a> {
             next_look_ms: 0,
             rescan_ms: 0,
             last_error: String::new(),
+            step_times: StepTimes::new(0),
         };
         member.record();
         attempt.wait_for(|| member.exchange().map(|()| member.plan.as_ref().map(drop)))?;
@@ -126,9 +129,19 @@ impl<'a> Member<'a> {
 
     /// Stores snapshots until the program has ended, and then the last one. `ended` says whether
     /// the program has succeeded. Returns whether all programs have, and all files are stored.
-    pub(crate) fn follow(&mut self, ended: &Receiver<bool>) -> bool {
+    pub(crate) fn follow(
+        &mut self,
+        ended: &Receiver<bool>,
+        steps: &dyn Fn() -> Option<Steps>,
+    ) -> bool {
+        self.step_times = StepTimes::new(boottime_ms());
+        self.report_progress(false);
         let has_succeeded = loop {
-            match ended.recv_timeout(self.pause) {
+            let end = ended.recv_timeout(self.pause);
+            if steps().is_some_and(|steps| self.step_times.add(steps)) {
+                self.report_progress(false);
+            }
+            match end {
                 Ok(has_succeeded) => break has_succeeded,
                 Err(RecvTimeoutError::Disconnected) => break false,
                 Err(RecvTimeoutError::Timeout) => {}
@@ -142,6 +155,9 @@ impl<'a> Member<'a> {
         let program = if has_succeeded { Program::Succeeded } else { Program::Interrupted };
         self.ended_ms = Some(boottime_ms());
         self.ask_for_time();
+        if !has_succeeded {
+            self.report_progress(true);
+        }
         let is_complete = self.store_last(program);
         self.upload = None;
         if !has_succeeded && !self.lost_ranks.is_empty() {
@@ -151,6 +167,15 @@ impl<'a> Member<'a> {
             absolute.close(self.attempt, is_complete);
         }
         is_complete
+    }
+
+    /// Any member may be the only one that survives, so all report their end.
+    fn report_progress(&self, has_ended: bool) {
+        if has_ended || self.attempt.rank() == 0 {
+            let progress = self.step_times.progress(boottime_ms(), has_ended);
+            // Without it, the goodput is only less exact.
+            let _ = self.attempt.update(Update::progress(progress));
+        }
     }
 
     /// Deletes the working folder. Call it when no attempt will need it again.
@@ -327,7 +352,12 @@ impl<'a> Member<'a> {
             self.mailbox.send_report(&self.core)?;
             return self.mailbox.read_plan(&mut self.plan);
         };
-        let plan = coordination.step(&mut self.mailbox, &self.core, &self.lost_ranks)?;
+        let plan = coordination.step(
+            &mut self.mailbox,
+            &self.core,
+            &self.lost_ranks,
+            &mut self.step_times,
+        )?;
         if plan != self.plan.as_ref() {
             self.plan = plan.cloned();
         }

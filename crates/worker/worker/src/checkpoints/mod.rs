@@ -15,5 +15,6 @@ pub(crate) mod folder;
 mod keys;
 mod mailbox;
 pub(crate) mod member;
+mod step_times;
 mod upload;
 mod working_folder;

@@ -95,6 +95,7 @@ impl HeartbeatTimer {
         out.push(Output::Heartbeat {
             number,
             held: leases.clone(),
+            returning: leases.iter().filter(|it| held[it].is_returning()).cloned().collect(),
             incarnation: self.incarnation,
             describe: !self.registered,
             timeout_ms: (self.lease_ttl_ms / 6)

@@ -82,6 +82,11 @@ impl HeldTask {
         self.is_storing && matches!(self.state, State::Stopping { .. })
     }
 
+    /// Whether its processes are in their grace period, because the worker leaves.
+    pub(super) fn is_returning(&self) -> bool {
+        matches!(self.state, State::Stopping { why: StopReason::Drained, .. })
+    }
+
     /// Whether the task has or may have a process.
     pub(super) fn has_process(&self) -> bool {
         match self.state {

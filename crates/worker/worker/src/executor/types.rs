@@ -203,6 +203,8 @@ pub enum Output {
         number: u64,
         /// Leases to renew.
         held: Vec<LeaseId>,
+        /// Those of `held` that it stops, because it leaves.
+        returning: Vec<LeaseId>,
         /// The worker's registration; 0 before the first response.
         incarnation: u64,
         /// Include the description of the node.

@@ -18,6 +18,8 @@ pub struct Gpu {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Reading {
     pub(crate) gpu: Gpu,
+    /// As in the kernel's log, such as `0000:3b:00`; "" if the driver doesn't say it.
+    pub(crate) bus_address: String,
     /// The driver can't open it, so only its index is known.
     pub(crate) is_lost: bool,
     /// What the driver says against the hardware.

@@ -3,6 +3,7 @@
 //! driver has last said of the cards.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -13,6 +14,7 @@ use raftgrid_proto::exit_code;
 use super::gpu_device::{Reading, Survey};
 use super::gpu_health::{GpuHealth, OwnUse};
 use super::gpus;
+use super::xids::{KERNEL_LOG, Xids};
 use crate::config::WorkerConfig;
 use crate::limits::GPU_WAIT_MS;
 use crate::process::orphans::{self, Tag};
@@ -26,7 +28,7 @@ pub(crate) struct GpuPool {
     dying: Mutex<Vec<(Tag, Vec<String>)>>,
     pub(crate) health: Mutex<GpuHealth>,
     /// Held while a thread asks the driver, so that an older answer never replaces a newer one.
-    checking: Mutex<()>,
+    xids: Mutex<Option<Xids>>,
 }
 
 impl GpuPool {
@@ -36,15 +38,19 @@ impl GpuPool {
             return Ok(Vec::new());
         }
         let failed = |why: String| Unhealthy(format!("failed to detect its GPUs: {why}"));
-        let _alone = self.checking.lock();
+        let mut xids = self.xids.lock();
         let before = self.own_use();
         let survey = gpus::survey(config);
-        let Survey::Cards(cards) = survey else {
+        let Survey::Cards(mut cards) = survey else {
             let had_gpus = !self.health.lock().gpus.is_empty();
             let why = gpus::failure_of(config, &survey)
                 .or_else(|| had_gpus.then(|| "the driver is gone".to_owned()));
             return why.map_or(Ok(Vec::new()), |why| Err(failed(why)));
         };
+        if !cards.is_empty() {
+            let open = || Xids::open(Path::new(KERNEL_LOG));
+            xids.get_or_insert_with(open).blame(&mut cards, boottime_ms());
+        }
         let allowed = gpus::allowed(config, &cards).map_err(|why| failed(why.to_string()))?;
         // An attempt may have begun or ended while the driver answered.
         let mut own = self.own_use();

@@ -149,6 +149,19 @@ fn has_nvidia_device() -> bool {
     devices.any(|device| vendor(device).is_ok_and(|id| id.trim() == NVIDIA_VENDOR_ID))
 }
 
+/// CUDA needs the kernel's module `nvidia-uvm`. It loads that with a setuid program, which a
+/// confined task can't start.
+fn load_unified_memory(logger: &Logger) {
+    if Path::new("/dev/nvidia-uvm").exists() {
+        return;
+    }
+    let mut command = Command::new("nvidia-modprobe");
+    command.args(["--unified-memory", "--create-nvidia-device-file=0"]);
+    if let Err(ProbeError::Failed(cause)) = probe::output_of(command, GPU_PROBE_MS) {
+        warn!(logger, "failed to load nvidia-uvm; run nvidia-modprobe -u -c 0"; "cause" => cause);
+    }
+}
+
 /// Detects the GPUs, unless the configuration has simulated ones. If the driver fails, the worker
 /// starts without GPUs. Fails if it isn't clear which ones the worker may use.
 pub fn look_at_gpus(config: &mut WorkerConfig, logger: &Logger) -> Result<(), GpuError> {
@@ -161,7 +174,10 @@ pub fn look_at_gpus(config: &mut WorkerConfig, logger: &Logger) -> Result<(), Gp
             warn!(logger, "failed to detect GPUs; trying again later"; "cause" => cause);
         }
         match survey {
-            Survey::Cards(cards) => config.gpus = allowed(config, &cards)?,
+            Survey::Cards(cards) => {
+                config.gpus = allowed(config, &cards)?;
+                load_unified_memory(logger);
+            }
             Survey::NoLibrary => return Ok(()),
             Survey::NotLoaded | Survey::Failed(_) => {}
         }

@@ -16,3 +16,4 @@ pub(crate) mod offer;
 pub(crate) mod policy;
 pub(crate) mod probe;
 pub(crate) mod task_user;
+mod xids;

@@ -6,6 +6,7 @@
 use nvml_wrapper::enum_wrappers::device::{ComputeMode, EccCounter, MemoryError};
 use nvml_wrapper::enums::device::{SampleValue, UsedGpuMemory};
 use nvml_wrapper::error::NvmlError;
+use nvml_wrapper::struct_wrappers::device::PciInfo;
 use nvml_wrapper::structs::device::FieldId;
 use nvml_wrapper::sys_exports::field_id;
 use nvml_wrapper::{Device, Nvml};
@@ -60,6 +61,7 @@ fn read(index: u32, device: &Device<'_>) -> Result<Reading, NvmlError> {
         UsedGpuMemory::Used(bytes) => bytes,
         UsedGpuMemory::Unavailable => 0,
     });
+    let address = |it: PciInfo| format!("{:04x}:{:02x}:{:02x}", it.domain, it.bus, it.device);
     Ok(Reading {
         fault: fault_of(device).map(str::to_owned),
         wrong_mode: wrong_mode(device, &model).map(str::to_owned),
@@ -67,6 +69,7 @@ fn read(index: u32, device: &Device<'_>) -> Result<Reading, NvmlError> {
         compute_bytes: bytes.fold(0, u64::saturating_add),
         gpu: Gpu { index, id: device.uuid()?, model, memory_bytes: total },
         is_lost: false,
+        bus_address: device.pci_info().map(address).unwrap_or_default(),
         used_bytes,
     })
 }

@@ -10,7 +10,8 @@ use raftgrid_proto::v1::Activity;
 
 use crate::limits::{
     BUSY_PERCENT, BUSY_PERCENT_MAX, DUMP_IDLE_MS, DUMP_INTERVAL_MS, DUMP_STUCK_MS, HELPERS_PERCENT,
-    RHYTHM_SAMPLES, RHYTHM_STEPS, WORK_READ_BYTES, WORK_RESIDENT_BYTES, WORK_WRITTEN_BYTES,
+    RECORDER_DUMP_MS, RHYTHM_SAMPLES, RHYTHM_STEPS, WORK_READ_BYTES, WORK_RESIDENT_BYTES,
+    WORK_WRITTEN_BYTES,
 };
 use crate::progress::FolderProgress;
 
@@ -43,6 +44,8 @@ pub(super) struct ActivityTracker {
     samples_with_progress: u64,
     /// Since the last dump of the stacks. `None` if there was none since the last work.
     dumped_ms: Option<u64>,
+    /// For so long, the flight recorders may still write.
+    recording_ms: u64,
 }
 
 impl ActivityTracker {
@@ -58,8 +61,8 @@ impl ActivityTracker {
         let is_progress = progress(&sample) != progress(&last);
         let busy_percent = (BUSY_PERCENT * sample.ranks).min(BUSY_PERCENT_MAX);
         // A dump wakes the ranks, and they write it.
-        let own_change =
-            |of: fn(&Sample) -> u64| if self.dumped_ms == Some(0) { 0 } else { change(of) };
+        let is_dumping = self.dumped_ms == Some(0) || self.recording_ms > 0;
+        let own_change = |of: fn(&Sample) -> u64| if is_dumping { 0 } else { change(of) };
         let is_work = is_progress
             || own_change(|it| it.written_bytes) >= WORK_WRITTEN_BYTES
             || own_change(|it| it.resident_bytes) >= WORK_RESIDENT_BYTES
@@ -85,8 +88,13 @@ impl ActivityTracker {
         self.activity.idle_ms += elapsed_ms;
         self.activity.stuck_ms += elapsed_ms;
         self.pause_ms += elapsed_ms;
+        self.recording_ms = self.recording_ms.saturating_sub(elapsed_ms);
         self.dumped_ms = self.dumped_ms.map(|ms| ms + elapsed_ms.max(1));
         self.longest_idle_ms = self.longest_idle_ms.max(self.activity.idle_ms);
+    }
+
+    pub(super) fn expect_recordings(&mut self) {
+        self.recording_ms = RECORDER_DUMP_MS;
     }
 
     /// Also call it when the stack of a rank has changed.

@@ -23,15 +23,15 @@ use super::ending::Ending;
 use super::environment::{Variables, for_podman, for_shim};
 use super::failure_reason::Diagnosis;
 use super::hang_watch::HangWatch;
-use super::helper::{Failed, Helper};
+use super::helper::{Failed, Helper, Pin};
 use super::orphans::{self, Note, Tag};
 use super::output::{command_result, failure_reason, one_line};
-use super::program;
 use super::redaction::Redaction;
 use super::stage::{CODE_FOLDER, Program, Stage, Staged};
 use super::supervisor::{Ended, Supervisor};
 use super::task_data::{SetupError, os_error};
 use super::task_inputs::INPUTS_FOLDER;
+use super::{card_check, program};
 use crate::checkpoints::member::Member;
 use crate::control_plane::{ControlPlaneError, ReadSeek, control_plane_of};
 use crate::executor::{Exit, LeaseId};
@@ -88,6 +88,24 @@ pub(crate) fn run(shared: &Shared, lease: &LeaseId, task: &Task, control: &Contr
     }
     exit.log_artifact = writer.finish().map(|id| id.to_string()).unwrap_or_default();
     exit
+}
+
+/// Fills the caches of this node for an attempt that runs on another one.
+pub(super) fn fetch_ahead(
+    shared: &Shared,
+    lease: &LeaseId,
+    task: &Task,
+    control: &Control,
+    pin: Pin<'_>,
+) -> Result<(), SetupError> {
+    let folder = &shared.attempt_folder(lease);
+    let attempt = Attempt::new(shared, lease, task, control, folder)?;
+    let home = &attempt.make_home(None)?;
+    let user = attempt.user.as_ref();
+    let secrets = &Variables::new();
+    let stage =
+        Stage { shared, lease, task, control, folder, home, log: &attempt.log, user, secrets };
+    stage.fetch_ahead(pin, &mut |helper| attempt.run_helper(helper, home, secrets))
 }
 
 /// The log of an attempt in the cluster.
@@ -179,15 +197,7 @@ impl<'a> Attempt<'a> {
         let secrets = self.fetch_secrets()?;
         self.redaction = Redaction::new(secrets.values());
         let user = self.user.clone();
-        let cache = shared.cache(group_of(task.get_principal()));
-        let home = Home::make(
-            shared.home(lease),
-            cache,
-            shared.control_plane.access_file(lease),
-            user.as_ref(),
-        );
-        let mut home = home.map_err(os_error("make a home folder"))?;
-        home.plan = shared.plan_of(task, &home)?;
+        let home = self.make_home(shared.control_plane.access_file(lease))?;
         let log = self.log.clone();
         let stage = Stage {
             shared,
@@ -235,15 +245,26 @@ impl<'a> Attempt<'a> {
         Ok(exit)
     }
 
+    /// `access` is the content of its access file.
+    fn make_home(&self, access: Option<String>) -> Result<Home, SetupError> {
+        let Self { shared, lease, task, .. } = *self;
+        let cache = shared.cache(group_of(task.get_principal()));
+        let home = Home::make(shared.home(lease), cache, access, self.user.as_ref());
+        let mut home = home.map_err(os_error("make a home folder"))?;
+        home.plan = shared.plan_of(task, &home)?;
+        Ok(home)
+    }
+
     /// Runs the program beside the member that stores its checkpoints.
     fn start_and_follow(
         &mut self,
         staged: &Staged,
         member: &mut Member<'_>,
     ) -> Result<Exit, SetupError> {
+        let files = staged.rank_files.as_ref();
         let (ended, receiver) = bounded(1);
         std::thread::scope(|scope| {
-            let follower = scope.spawn(move || member.follow(&receiver));
+            let follower = scope.spawn(move || member.follow(&receiver, &|| files?.steps()));
             let ended = ended;
             let exit = self.start_and_wait(staged)?;
             // The receiver lives longer, unless its thread has panicked.
@@ -415,7 +436,7 @@ impl<'a> Attempt<'a> {
         }
         let said = diagnosis.said.as_deref().unwrap_or_default();
         let lacks_space = said.contains("No space left on device") && disk::is_short(self.folder);
-        let gpu_fault = self.gpu_fault(&diagnosis);
+        let gpu_fault = self.gpu_fault(staged, &diagnosis);
         // A program may end with TRY_AGAIN each time, so its retries are limited. Those after a
         // failure of the worker with this code are not.
         let node_failed = code == exit_code::TRY_AGAIN
@@ -447,13 +468,26 @@ impl<'a> Attempt<'a> {
 
     /// Only the driver can take a card out of service, because any task could print such an error.
     /// It may need seconds to answer, so other failures don't wait for it.
-    fn gpu_fault(&self, diagnosis: &Diagnosis) -> Option<String> {
+    fn gpu_fault(&self, staged: &Staged, diagnosis: &Diagnosis) -> Option<String> {
         let pool = &self.shared.table.gpus;
-        if !self.task.gpu_ids.is_empty() && diagnosis.mentions_gpus() {
-            // The regular check reports a failure of the driver itself.
-            let _ = pool.check(&self.shared.config);
+        let fault = || pool.health.lock().fault_among(&self.task.gpu_ids);
+        if self.task.gpu_ids.is_empty() || !diagnosis.mentions_gpus() {
+            return fault();
         }
-        pool.health.lock().fault_among(&self.task.gpu_ids)
+        // The regular check reports a failure of the driver itself.
+        let _ = pool.check(&self.shared.config);
+        let is_due = self.shared.config.gpus_are_real && !self.keep_note && staged.is_python;
+        fault().or_else(|| (is_due && !diagnosis.is_consequence()).then(|| self.check_cards())?)
+    }
+
+    /// The driver can find nothing while CUDA fails. The check runs as the task's user, who can
+    /// fake its result. So it only moves this task, and takes no card out of service.
+    fn check_cards(&self) -> Option<String> {
+        let variables = card_check::variables(&self.shared.config, &self.task.gpu_ids);
+        let program = Program::Exec(card_check::argv(&self.shared.config));
+        let confinement = Confinement::new(None, self.user.as_ref(), None);
+        let command = self.command(&program, &confinement, &variables, Path::new("/"));
+        card_check::run(command)
     }
 
     /// A task without retries must not run twice, whatever has failed.

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use raftgrid_proto::outputs::artifact_of_recording;
 use raftgrid_proto::task_types::TRAIN;
 use raftgrid_proto::v1::Task;
 
@@ -9,6 +10,7 @@ use super::control::Control;
 use super::redaction::Redaction;
 use super::stage::Staged;
 use super::task_data::SetupError;
+use crate::control_plane::control_plane_of;
 use crate::executor::{Exit, LeaseId};
 use crate::files::leftovers::Leftovers;
 use crate::files::logs::AttemptLog;
@@ -42,6 +44,9 @@ impl Ending<'_> {
             (true, false) => ProgramEnd::Stopped,
             (true, true) => ProgramEnd::Finished,
         };
+        if end != ProgramEnd::Finished && !self.stays_at_site() {
+            self.store_recordings();
+        }
         let stored = self.store_outputs(end);
         let mut declared =
             Vec::from_iter(self.task.get_spec().checkpoints.iter().map(|it| it.path.clone()));
@@ -86,6 +91,21 @@ impl Ending<'_> {
         // Any task of a training or a gang may write an output. The cluster checks that one has.
         let is_alone = self.task.task_type != TRAIN && !self.task.has_gang_place();
         self.outputs().store(self.task.get_spec(), end, end != ProgramEnd::Failed && is_alone)
+    }
+
+    /// Stores the dumps of the flight recorders, with one try.
+    fn store_recordings(&self) {
+        let Some(files) = &self.staged.rank_files else { return };
+        let control_plane = control_plane_of(&self.shared.control_plane, self.lease);
+        for rank in files.all_ranks().map(|it| it.rank) {
+            let Some(mut dump) = files.recorder.dump(rank) else { continue };
+            let name = artifact_of_recording(&self.lease.task_id, rank);
+            if !self.control.has_lease() || control_plane.put_artifact(&name, &mut dump).is_err() {
+                return;
+            }
+            let line = format!("[raftgrid: {name} has the flight recorder of rank {rank}]\n");
+            self.log.append(line.as_bytes());
+        }
     }
 
     fn check_inputs(&self) -> Result<(), SetupError> {

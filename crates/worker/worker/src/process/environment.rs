@@ -141,13 +141,6 @@ pub(crate) fn add_threads(
     }
 }
 
-/// Lets compiled kernels outlive the attempt. By default, they are in its TMPDIR or its HOME.
-pub(crate) fn add_compiler_caches(variables: &mut Variables, cache: &Path) {
-    for (key, name) in [("TORCHINDUCTOR_CACHE_DIR", "inductor"), ("TRITON_CACHE_DIR", "triton")] {
-        variables.entry(key.to_owned()).or_insert_with(|| cache.join(name).display().to_string());
-    }
-}
-
 /// Makes the programs of an interpreter's environment, such as `python`, the first in PATH.
 pub(crate) fn activate(variables: &mut Variables, python: &Path) {
     let Some(programs) = python.parent().filter(|_| python.is_absolute()) else { return };

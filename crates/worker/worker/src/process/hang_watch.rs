@@ -29,6 +29,9 @@ pub(super) struct HangWatch<'a> {
     dumping: Option<Vec<(Pid, u64)>>,
     /// Since the last work.
     stacks: Vec<RankStack>,
+    /// The steps at which it has last asked the flight recorders. Once is enough for a pause.
+    recorded_steps: Option<u64>,
+    recorded_ranks: Vec<u32>,
 }
 
 impl<'a> HangWatch<'a> {
@@ -39,7 +42,17 @@ impl<'a> HangWatch<'a> {
     ) -> Self {
         let tracker = ActivityTracker::default();
         let sampled_ms = boottime_ms();
-        Self { context, log, files, tracker, sampled_ms, dumping: None, stacks: Vec::new() }
+        Self {
+            context,
+            log,
+            files,
+            tracker,
+            sampled_ms,
+            dumping: None,
+            stacks: Vec::new(),
+            recorded_steps: None,
+            recorded_ranks: Vec::new(),
+        }
     }
 
     /// `pids` are all processes of the attempt.
@@ -60,7 +73,22 @@ impl<'a> HangWatch<'a> {
             ranks.iter().for_each(Rank::ask_for_stack);
             ranks.iter().map(|rank| (rank.pid, members::cpu_ms(&[rank.pid]))).collect()
         });
+        if self.dumping.is_some() {
+            self.ask_recorders(&ranks);
+        }
         *self.context.progress.activity.lock() = Some(self.activity());
+    }
+
+    fn ask_recorders(&mut self, ranks: &[Rank<'_>]) {
+        let Some(files) = self.files else { return };
+        let steps = ranks.iter().map(|rank| rank.steps).max().unwrap_or_default();
+        if self.recorded_steps.replace(steps) != Some(steps) {
+            let numbers = ranks.iter().map(|it| it.rank);
+            self.recorded_ranks = numbers.filter(|it| files.recorder.ask_for_dump(*it)).collect();
+            if !self.recorded_ranks.is_empty() {
+                self.tracker.expect_recordings();
+            }
+        }
     }
 
     fn sample(&self, pids: &[Pid], ranks: &[Rank<'_>]) -> Sample {
@@ -114,6 +142,7 @@ impl<'a> HangWatch<'a> {
         if activity.idle_ms >= DUMP_IDLE_MS || activity.stuck_ms + DUMP_INTERVAL_MS >= HANG_STUCK_MS
         {
             activity.stacks = self.stacks.clone().into();
+            activity.recorded_ranks.clone_from(&self.recorded_ranks);
         }
         activity
     }

@@ -2,6 +2,8 @@
 
 mod activity;
 pub(crate) mod attempt;
+mod card_check;
+mod compiler_caches;
 pub mod confinement;
 pub(crate) mod container;
 pub(crate) mod control;
@@ -9,6 +11,7 @@ mod ending;
 pub(crate) mod environment;
 mod failed_rank;
 pub(crate) mod failure_reason;
+mod flight_recorder;
 pub(crate) mod gang;
 mod hang_watch;
 pub(crate) mod helper;
@@ -25,6 +28,7 @@ pub mod shim;
 pub(crate) mod spawner;
 pub(crate) mod stage;
 mod stage_variables;
+pub(crate) mod standby;
 mod supervisor;
 pub mod task_data;
 mod task_inputs;

@@ -10,11 +10,24 @@ use raftgrid_proto::limits::{GPUS_MAX, RANK_STACK_BYTES_MAX};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::environment::Variables;
+use super::flight_recorder::FlightRecorder;
 use crate::machine::task_user::{TaskUser, act_as};
+use crate::progress::Steps;
 
 const LAUNCHER: (&str, &str) = ("launcher.py", include_str!("../../python/launcher.py"));
 const HOOK: (&str, &str) = ("sitecustomize.py", include_str!("../../python/sitecustomize.py"));
-const HEAD_BYTES: usize = 24;
+const PLUGINS: [(&str, &str); 3] = [
+    ("plugins/raftgrid_notices.py", include_str!("../../python/plugins/raftgrid_notices.py")),
+    (
+        "plugins/raftgrid_notices-1.dist-info/METADATA",
+        include_str!("../../python/plugins/raftgrid_notices-1.dist-info/METADATA"),
+    ),
+    (
+        "plugins/raftgrid_notices-1.dist-info/entry_points.txt",
+        include_str!("../../python/plugins/raftgrid_notices-1.dist-info/entry_points.txt"),
+    ),
+];
+const HEAD_BYTES: usize = 32;
 
 /// The end of the launcher's path.
 pub(super) const LAUNCHER_PATH: &str = "/.raftgrid/launcher.py";
@@ -23,6 +36,7 @@ pub(super) struct RankFiles {
     folder: PathBuf,
     /// By local rank. They stay open, because the task could put a link at their paths.
     files: Vec<File>,
+    pub(super) recorder: FlightRecorder,
 }
 
 /// A rank that has begun.
@@ -31,6 +45,8 @@ pub(super) struct Rank<'a> {
     pub(super) pid: Pid,
     pub(super) rank: u32,
     pub(super) steps: u64,
+    /// The time of the newest step, since the boot.
+    stepped_ms: u64,
 }
 
 impl RankFiles {
@@ -42,13 +58,14 @@ impl RankFiles {
             file.write_all_at(&[0; HEAD_BYTES], 0).map(|()| file)
         };
         let files = act_as(user, || {
-            fs::create_dir(&folder)?;
-            for (name, code) in [LAUNCHER, HOOK] {
-                fs::write(folder.join(name), code)?;
+            for (name, text) in [LAUNCHER, HOOK].into_iter().chain(PLUGINS) {
+                let path = folder.join(name);
+                fs::create_dir_all(path.parent().unwrap_or(&folder))?;
+                fs::write(path, text)?;
             }
             (0..processes.min(GPUS_MAX)).map(create).collect()
         })?;
-        Ok(Self { folder, files })
+        Ok(Self { recorder: FlightRecorder::open(&folder, user)?, folder, files })
     }
 
     pub(super) fn launcher(&self) -> PathBuf {
@@ -60,11 +77,23 @@ impl RankFiles {
         let others = variables.remove("PYTHONPATH").filter(|it| !it.is_empty());
         let all = Vec::from_iter([self.folder.display().to_string()].into_iter().chain(others));
         variables.insert("PYTHONPATH".to_owned(), all.join(":"));
+        FlightRecorder::add_variables(variables, &self.folder);
+    }
+
+    /// Returns the ranks that have begun, also if they have ended.
+    pub(super) fn all_ranks(&self) -> impl Iterator<Item = Rank<'_>> {
+        self.files.iter().filter_map(Rank::read)
+    }
+
+    /// Returns those of the first rank, or `None` before its first step.
+    pub(super) fn steps(&self) -> Option<Steps> {
+        let rank = self.all_ranks().next().filter(|rank| rank.steps > 0)?;
+        Some(Steps { count: rank.steps, at_ms: rank.stepped_ms })
     }
 
     /// Returns the ranks among these processes of the attempt. A file may name any other process.
     pub(super) fn ranks(&self, pids: &[Pid]) -> Vec<Rank<'_>> {
-        self.files.iter().filter_map(Rank::read).filter(|it| pids.contains(&it.pid)).collect()
+        self.all_ranks().filter(|it| pids.contains(&it.pid)).collect()
     }
 }
 
@@ -72,9 +101,9 @@ impl<'a> Rank<'a> {
     fn read(file: &'a File) -> Option<Self> {
         let mut head = [[0; 8]; HEAD_BYTES / 8];
         file.read_exact_at(head.as_flattened_mut(), 0).ok()?;
-        let [pid, rank, steps] = head.map(u64::from_le_bytes);
+        let [pid, rank, steps, stepped_ms] = head.map(u64::from_le_bytes);
         let pid = Pid::from_raw(pid.try_into().ok()?)?;
-        Some(Self { file, pid, rank: rank.try_into().ok()?, steps })
+        Some(Self { file, pid, rank: rank.try_into().ok()?, steps, stepped_ms })
     }
 
     /// Replaces the last stack by a new one, in a moment. A process without the hook ignores it.

@@ -173,6 +173,23 @@ impl<'a> Stage<'a> {
         Ok((staged, member))
     }
 
+    /// Fetches only what outlives the attempt: its code, inputs, packages and image.
+    pub(super) fn fetch_ahead(&self, pin: Pin<'_>, run: Run<'_>) -> Result<(), SetupError> {
+        let Self { shared, lease, task, control, folder, user, .. } = *self;
+        let plan = plan(task.get_task_type(), task.get_task_data())?;
+        let control_plane = control_plane_of(&shared.control_plane, lease);
+        let code = folder.join(CODE_FOLDER);
+        let digest = self.fetch_bundle(control_plane.as_ref(), &code)?;
+        let resolved = task_inputs::resolve(shared, task, &plan, user, &*control_plane, control)?;
+        self.check_policy(&plan, None, &digest, &resolved)?;
+        // Without the secrets of its index, an installation could find other packages.
+        if task.get_spec().secrets.is_empty() {
+            self.venv((!digest.is_empty()).then_some(code.as_path()), &digest, pin, run)?;
+        }
+        self.container(&plan, &[], pin, run)?;
+        task_inputs::fetch(shared, lease, task, &resolved, &folder.join(INPUTS_FOLDER)).map(drop)
+    }
+
     fn rank_files(&self, plan: &Workload) -> Result<Option<RankFiles>, SetupError> {
         let processes = match plan {
             Workload::Torchrun(torchrun) => torchrun.nproc_per_node,

@@ -7,10 +7,10 @@ use raftgrid_proto::v1::Job;
 
 use super::container::{self, Container};
 use super::environment::{self, Variables, add_element, add_training};
-use super::gang;
 use super::stage::{Stage, place_of};
 use super::task_data::Workload;
 use super::task_inputs::INPUTS_FOLDER;
+use super::{compiler_caches, gang};
 use crate::files::home;
 use crate::machine::engine::Engine;
 use crate::machine::gpus;
@@ -34,7 +34,10 @@ impl Stage<'_> {
         // Otherwise torchrun kills its ranks after 30 s, while they store their states.
         let grace_s = config.stop_grace_ms.div_ceil(1_000).max(1).to_string();
         variables.entry("TORCH_ELASTIC_SHUTDOWN_TIMEOUT".to_owned()).or_insert(grace_s);
-        environment::add_compiler_caches(variables, &self.home.cache);
+        let python = variables.get("VIRTUAL_ENV").unwrap_or(&config.python);
+        let runtime = container.map_or(python, |container| &container.image).clone();
+        compiler_caches::add(variables, &self.home.cache, &runtime);
+        compiler_caches::remove_stale_locks(&self.home.cache, self.user);
         let mut set = |key: &str, value: &dyn std::fmt::Display| {
             variables.insert(key.to_owned(), value.to_string())
         };

@@ -1,6 +1,6 @@
 """The model and the data of the scripts, and the files that they share with the command.
 
-The command writes `settings` and `hold`. A script writes `held-WORKER` and `final`.
+The command writes `settings`, `hold` and `hang-WORKER`. A script writes `held-WORKER` and `final`.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ STEPS = 24
 EVERY = 4
 _HOLD_STEP = 14
 """It lies between two syncs or checkpoints, so the kill destroys work."""
+_HANG_S = 3_600
 _TOKENS = 256
 _HEADS = 4
 
@@ -67,9 +68,15 @@ class Workload:
             loss = nn.functional.cross_entropy(scores, rows[:, 1:].flatten().to(self.device))
         loss.backward()
         if step == _HOLD_STEP and (self._folder / "hold").exists():
-            self._write(f"held-{os.environ['RAFTGRID_NODE']}", os.getpid())
-            while (self._folder / "hold").exists():
-                time.sleep(0.1)
+            self._hold(os.environ["RAFTGRID_NODE"])
+
+    def _hold(self, worker: str) -> None:
+        self._write(f"held-{worker}", os.getpid())
+        while (self._folder / "hold").exists():
+            time.sleep(0.1)
+        if (hang := self._folder / f"hang-{worker}").exists():
+            hang.unlink()
+            time.sleep(_HANG_S)
 
     def finish(self, model: Any, backend: str = "", **notes: Any) -> None:
         digest = hashlib.sha256()

@@ -123,6 +123,45 @@ fn the_survivors_of_a_loss_get_no_grace_period_but_those_of_a_drain_do() {
     }
 }
 
+#[test]
+fn the_survivors_of_a_crash_get_no_grace_period() {
+    let mut world = world("out", None);
+    world.job(&JobRow { gang_failure: Some(Default::default()).into(), ..job() });
+    let mut survivor = member(0, "out");
+    survivor.mut_task().phase = Phase::PHASE_STOPPING;
+    world.task(survivor);
+    assert_eq!(world.heartbeat(of_rank(0)).aborting.len(), 1);
+}
+
+#[test]
+fn the_notice_of_one_machine_stops_its_whole_gang() {
+    let returning = vec![("task-2".to_owned(), EPOCH)];
+    let of_other = Heartbeat { returning: returning.clone(), ..of_rank(0) };
+    assert_eq!(repeat(&mut world("out", None), 250, &[of_other]), []);
+    let commands = repeat(&mut world("out", None), 250, &[Heartbeat { returning, ..of_rank(1) }]);
+    assert!(matches!(&commands[..], [Kind::preempt_task(it)] if it.task_id == "task-2"));
+}
+
+#[test]
+fn a_standby_node_learns_its_attempt_and_replaces_the_lost_machine() {
+    for standby in ["c", "d"] {
+        let mut world = world("out", Some("c"));
+        world.live_node("d");
+        let with_standby = |row| TaskRow { standby_node_id: standby.into(), ..row };
+        world.task(with_standby(member(0, "out")));
+        let attempt = Some(("task-1".to_owned(), EPOCH));
+        assert_eq!(world.heartbeat(heartbeat(standby)).standby_for, attempt);
+        let mut lost = waiting(1, AttemptEnd::ATTEMPT_LOST);
+        lost.attempts[0].node_id = "gone".into();
+        world.task(with_standby(waiting(0, AttemptEnd::ATTEMPT_REQUEUED)));
+        world.task(lost);
+        let commands = repeat(&mut world, 500, &[heartbeat("a")]);
+        let [Kind::assign(assign)] = &commands[..] else { panic!("{commands:?}") };
+        let nodes = Vec::from_iter(assign.assignments.iter().map(|it| it.node_id.as_str()));
+        assert_eq!(nodes, ["a", standby]);
+    }
+}
+
 fn waiting(rank: u32, end: AttemptEnd) -> TaskRow {
     let mut row = TaskRow { open_epoch: 0, ..member(rank, "out") };
     row.attempts[0].end = end;

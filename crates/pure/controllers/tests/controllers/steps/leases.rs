@@ -1,7 +1,8 @@
 //! Leases: renewal, expiry, revocation.
 
 use raftgrid_controllers::{Action, Config, Heartbeat, Input};
-use raftgrid_proto::v1::{Phase, TaskRow, TaskStatus};
+use raftgrid_proto::v1::{Command_oneof_kind as Kind, MetaRow, Phase, TaskRow, TaskStatus};
+use raftgrid_state_machine::Table;
 
 use crate::steps::world::*;
 
@@ -259,4 +260,22 @@ fn a_node_is_wanted_for_a_waiting_task_that_could_run_there() {
     assert!(!is_wanted(1, 0, 0), "it is a new task of the same job");
     assert!(is_wanted(1, 1, 0), "it has lost its node");
     assert!(!is_wanted(0, 0, 8), "the node has no GPU");
+}
+
+#[test]
+fn a_restored_cluster_assigns_no_task_until_the_leases_that_it_lacks_have_ended() {
+    let mut world = World::new();
+    world.load();
+    let began = world.now;
+    let meta = MetaRow { lacks_leases: true, ..Default::default() };
+    world.put(Table::Meta, vec![0], &meta);
+    world.live_node("a");
+    world.task(pending(1));
+    let mut assigns_at = |now| {
+        world.now = now;
+        let (ticket, mut inputs) = world.heartbeat_input(heartbeat("a"));
+        inputs.push(Input::QuorumConfirmed { ticket });
+        commands(&world.step(inputs)).iter().any(|kind| matches!(kind, Kind::assign(_)))
+    };
+    assert_eq!([began + ttl() - 1, began + ttl()].map(&mut assigns_at), [false, true]);
 }

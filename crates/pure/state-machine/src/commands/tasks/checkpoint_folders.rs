@@ -89,6 +89,7 @@ pub(crate) fn begin_again(machine: &mut Machine<'_>, task: &TaskRow) -> Result<(
     let Some(mut row) = read::checkpoints_of_task(&machine.rows, task)? else { return Ok(()) };
     let old = row.take_status();
     row.outdated_version = row.outdated_version.max(old.version);
+    row.clear_attempt();
     // Workers name their folders after this time, so none takes its old files.
     let created_ms = machine.now_ms().max(old.created_ms + 1);
     row.set_status(CheckpointStatus { owner: old.owner, created_ms, ..Default::default() });

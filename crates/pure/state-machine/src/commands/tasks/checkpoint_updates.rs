@@ -7,7 +7,7 @@ use raftgrid_proto::v1::{
     TaskRow, UpdateCheckpoints, UpdateCheckpointsResponse,
 };
 
-use super::{checkpoint_folders, lifecycle, retries};
+use super::{checkpoint_folders, lifecycle, restart_costs, retries};
 use crate::commands::artifacts::snapshots;
 use crate::commands::lookup;
 use crate::error::{Fault, Handled};
@@ -38,6 +38,7 @@ pub(crate) fn update(machine: &mut Machine<'_>, command: &UpdateCheckpoints) -> 
         Some(Update::commit(snapshot)) => commit(machine, &mut row, &task, snapshot)?,
         Some(Update::warning(text)) => row.mut_status().warning = cut(text),
         Some(Update::note(text)) => add_note(&mut row, cut(text)),
+        Some(Update::progress(it)) => restart_costs::note_progress(machine, &mut row, &task, it),
         Some(Update::refusal(reason)) => {
             lifecycle::fail(machine, task, Phase::PHASE_ERROR, reason)?;
         }
@@ -68,6 +69,7 @@ fn begin(
         add_note(row, note.to_owned());
     }
     snapshots::delete_unused_chunks(machine, &owner)?;
+    restart_costs::begin(machine, row, task);
     let snapshot = snapshot.unwrap_or_default();
     Ok(UpdateCheckpointsResponse {
         manifest_artifact: snapshot.artifact_id,
@@ -101,6 +103,9 @@ fn commit(
         if row.checkpoints_stored.is_multiple_of(keep_every.into()) {
             snapshots::keep(machine, &owner, snapshot.manifest_artifact)?;
         }
+    }
+    if snapshot.has_new_checkpoint || snapshot.is_final {
+        restart_costs::note_save(machine, row, task, snapshot);
     }
     if snapshot.is_final && machine.has_version(WHOLE_RESULTS) {
         row.final_epoch = task.open_epoch;

@@ -183,17 +183,18 @@ pub(crate) fn note_own_error(
 }
 
 /// Records that the member's node was lost or gave the member back. This explains an earlier
-/// failure of another member.
-pub(crate) fn explain_failure(machine: &mut Machine<'_>, member: &TaskRow) -> Result<(), Fault> {
+/// failure of another member. Returns whether there was one.
+pub(crate) fn explain_failure(machine: &mut Machine<'_>, member: &TaskRow) -> Result<bool, Fault> {
     if member.gang.is_none() {
-        return Ok(());
+        return Ok(false);
     }
     let mut job_row = JobTable::get(machine, member.job_sequence)?;
-    if job_row.gang_failure.take().is_some() {
+    let has_failure = job_row.gang_failure.take().is_some();
+    if has_failure {
         JobTable::put(machine, job_row);
         count_failure(machine, member, FailureCause::Infrastructure)?;
     }
-    Ok(())
+    Ok(has_failure)
 }
 
 /// Takes the kept failure once no member has a lease. No node was lost then, so the member failed

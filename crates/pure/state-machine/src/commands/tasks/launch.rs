@@ -234,6 +234,7 @@ pub(crate) fn assign(machine: &mut Machine<'_>, command: &Assign) -> Handled {
     if count == 0 || count > ASSIGNMENTS_MAX {
         return Err(invalid("assignments", format!("must be 1 to {ASSIGNMENTS_MAX}, is {count}")));
     }
+    machine.meta.lacks_leases = false;
     let mut places = gangs::place_gangs(machine, command)?;
     for assignment in command.get_assignments() {
         let placed = assign_one(machine, assignment, &mut places);
@@ -276,6 +277,7 @@ fn assign_one(
     }
     row.open_epoch = machine.position.get();
     row.not_before_ms = 0;
+    row.standby_node_id.clear();
     let place: Option<GangPlace> = places.remove(&row.sequence);
     let task = row.mut_task();
     task.gang_place = place.into();

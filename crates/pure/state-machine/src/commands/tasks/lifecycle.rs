@@ -10,7 +10,7 @@ use raftgrid_proto::v1::{
 };
 
 use super::gangs::FailureCause;
-use super::{barred_nodes, checkpoint_folders, dependencies, gangs, retries};
+use super::{barred_nodes, checkpoint_folders, dependencies, gangs, restart_costs, retries};
 use crate::attempts;
 use crate::commands::jobs::{dag, job_end};
 use crate::error::Fault;
@@ -39,6 +39,7 @@ fn close_lease(
     end: AttemptEnd,
     reason: &str,
 ) -> Result<(), Fault> {
+    restart_costs::note_end(machine, row, reason)?;
     attempts::ended(machine, row, end, reason)?;
     row.open_epoch = 0;
     row.ready = false;
@@ -58,6 +59,7 @@ fn close_lease(
 fn finish(machine: &mut Machine<'_>, row: TaskRow) -> Result<TaskRow, Fault> {
     let row = TaskTable::put(machine, row)?;
     if let Some(failure) = gangs::take_failure(machine, &row)? {
+        restart_costs::explain(machine, &row, &failure.reason)?;
         member_failed(machine, &failure)?;
     }
     if is_over(row.get_task()) {
@@ -181,7 +183,9 @@ pub(crate) fn interrupt(
     reason: &str,
 ) -> Result<TaskRow, Fault> {
     if row.get_task().phase == Phase::PHASE_STOPPING {
-        gangs::explain_failure(machine, &row)?;
+        if gangs::explain_failure(machine, &row)? {
+            restart_costs::explain(machine, &row, reason)?;
+        }
         return stopped(machine, row, "");
     }
     row.infrastructure_failures = row.infrastructure_failures.saturating_add(1);
@@ -384,6 +388,7 @@ pub(crate) fn stop_for(
     end: StopFor,
     reason: &str,
 ) -> Result<TaskRow, Fault> {
+    restart_costs::note_end(machine, &row, reason)?;
     let row = stop_alone(machine, row, end, reason)?;
     if row.open_epoch != 0 && end != StopFor::STOP_FOR_CANCEL {
         take_down_gang(machine, &row)?;
