@@ -120,7 +120,7 @@ def alarms(args):
         with on_new_machines(Raftgrid, args, Script(megabytes=1), **condition.link) as system:
             restarts, steps = false_alarms(system, condition, 60 * args.alarm_minutes)
         row(name, f"{args.alarm_minutes:g}", restarts, steps)
-        if restarts or not steps:
+        if restarts > condition.restarts_max or not steps:
             raise Failure(f"the gang didn't run through the condition {name}")
 
 

@@ -35,8 +35,10 @@ BUSY_LOOPS_PER_CORE = 8
 
 class Condition(NamedTuple):
     begin: Callable
+    """It gets the system, and the seconds of the run."""
     link: dict = {}  # noqa: RUF012
     """For `Network.add`. Each packet passes two links."""
+    restarts_max: int = 0
 
 
 def flood(system, rate, queue_ms, pause_s):
@@ -49,24 +51,29 @@ def flood(system, rate, queue_ms, pause_s):
         network.start(machine, source, f"{machine}-source")
 
 
-def lose_packets(system):
+def lose_packets(system, _):
     system.network.loss = 0.025
 
 
-def starve(system):
+def starve(system, _):
     for number in range(BUSY_LOOPS_PER_CORE * os.cpu_count()):
         # The kernel may share the processors among sessions first.
         loop = ["setsid", "sh", "-c", "while :; do :; done"]
         system.network.start(MACHINES[number % len(MACHINES)], loop, f"loop-{number}")
 
 
-def stop_replicas(system):
+def stop_replicas(system, _):
     """Stops all for twice the lease."""
     pids = [pid for machine in MACHINES for pid in pids_of(system, machine, "controld")]
     for number, seconds in ((signal.SIGSTOP, 30), (signal.SIGCONT, 0)):
         for pid in pids:
             os.kill(pid, number)
         time.sleep(seconds)
+
+
+def pause(kind):
+    """The script pauses for half of the run, with its function of this name."""
+    return lambda system, seconds: (system.folder / "pause").write_text(f"{kind} {seconds / 2}")
 
 
 def pids_of(system, machine, program):
@@ -78,12 +85,17 @@ def pids_of(system, machine, program):
 
 
 CONDITIONS = {
-    "full-links": Condition(lambda system: flood(system, "100mbit", queue_ms=50, pause_s=1)),
-    "queues": Condition(lambda system: flood(system, "10mbit", queue_ms=2_000, pause_s=150)),
+    "full-links": Condition(lambda system, _: flood(system, "100mbit", queue_ms=50, pause_s=1)),
+    "queues": Condition(lambda system, _: flood(system, "10mbit", queue_ms=2_000, pause_s=150)),
     "loss": Condition(lose_packets, {"lossy": True}),
     "starved": Condition(starve),
-    "far": Condition(lambda system: None, {"delay_s": 0.02}),
+    "far": Condition(lambda system, _: None, {"delay_s": 0.02}),
     "outage": Condition(stop_replicas),
+    "evaluation": Condition(pause("evaluate")),
+    "compilation": Condition(pause("compile_kernels")),
+    "download": Condition(pause("download")),
+    "long-save": Condition(pause("save_slowly")),
+    "sleep": Condition(pause("sleep"), restarts_max=1),
 }
 
 
@@ -91,7 +103,7 @@ def false_alarms(system, condition, seconds):
     """Returns the restarts of the gang, and its steps."""
     system.start()
     began = time.time()
-    condition.begin(system)
+    condition.begin(system, seconds)
     time.sleep(seconds)
     system.network.check_processes()
     return [sum(it.rank == 0 for it in system.events(what, began)) for what in ("start", "step")]

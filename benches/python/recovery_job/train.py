@@ -8,11 +8,17 @@ import argparse
 import importlib
 import os
 import shutil
+import socket
+import subprocess
+import sys
+import threading
 import time
 from pathlib import Path
 
 MACHINE = os.environ.get("RAFTGRID_NODE") or os.environ["MACHINE"]
 RANK = int(os.environ["RANK"])
+EPOCH_STEPS = 50
+SLEEP_S = 300
 
 parser = argparse.ArgumentParser()
 parser.add_argument("--notes", type=Path)
@@ -34,6 +40,51 @@ def suffer_faults():
     if (hang := args.notes / f"hang-{MACHINE}").exists():
         hang.unlink()
         time.sleep(1e6)
+
+
+def evaluate(end):
+    while time.time() < end:
+        torch.randn(200, 200).square().sum()
+
+
+def compile_kernels(end):
+    subprocess.run([sys.executable, "-c", f"import time\nwhile time.time() < {end}: pass"])
+
+
+def download(end):
+    server, client = socket.socketpair()
+
+    def serve():
+        with server:
+            while time.time() < end:
+                server.sendall(bytes(2_000))
+                time.sleep(1)
+
+    threading.Thread(target=serve).start()
+    with open("download", "wb") as file:
+        while data := client.recv(1 << 16):
+            file.write(data)
+
+
+def save_slowly(end):
+    with open(args.out / "export.bin", "wb", buffering=0) as file:
+        while time.time() < end:
+            file.write(bytes(100_000))
+            time.sleep(1)
+
+
+def pause_after_epoch():
+    """Rank 0 works once without a word, or all ranks sleep after each epoch."""
+    path = args.notes / "pause"
+    try:
+        kind, seconds = path.read_text().split()
+    except FileNotFoundError:
+        return
+    if kind == "sleep":
+        time.sleep(SLEEP_S)
+    elif RANK == 0:
+        path.unlink()
+        globals()[kind](time.time() + float(seconds))
 
 
 # The import of torch is most of the script's own start.
@@ -59,6 +110,8 @@ for step in range(int(state["step"]) + 1, 10**9):
     optimizer.step()
     optimizer.zero_grad()
     note("step", step)
+    if step % EPOCH_STEPS == 0:
+        pause_after_epoch()
     if step % args.every == 0:
         part.add_(0.001)
         state["step"].fill_(step)

@@ -55,7 +55,7 @@ def steps_with_a_notice(machines, folder, framework, *flags):
     grid.run("torchrun", "--detach", *flags, shutil.copy(SCRIPT, folder / "code"), framework, gate)
 
     def steps():
-        log = grid.run("task", "logs", "job/member-1", check=False).stdout
+        log = grid.run("logs", "job", "--rank=1", check=False).stdout
         return list(map(int, re.findall(r"step (\d+)\n", log)))
 
     wait_until(
@@ -82,7 +82,8 @@ def test_lightning_starts_its_own_processes_in_a_plain_gang(machines, tmp_path):
     script = tmp_path / "code/train.py"
     script.parent.mkdir()
     script.write_text(OWN_PROCESSES)
-    machines.grid.run("job", "submit", "--type=python", "--name=job", "--set=gang.min=2", script)
+    job = ["--type=python", "--name=job", "--set=gang.min=2"]
+    machines.grid.run("job", "submit", *job, "--", script)
     machines.grid.run("job", "wait", "job")
     rows = re.findall(r"row (\d) of rank (\d)", machines.grid.run("job", "logs", "job").stdout)
     assert sorted(row for row, _ in rows) == list("01234567")

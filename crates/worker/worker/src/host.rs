@@ -35,7 +35,7 @@ use crate::process::attempt;
 use crate::process::control::Control;
 use crate::process::orphans;
 use crate::process::reaper::Reaper;
-use crate::process::standby::Standby;
+use crate::process::standby::{Standby, own_name};
 use crate::process::task_data::SetupError;
 use crate::sandbox::{self, Method, NoMethod};
 use crate::shared::Shared;
@@ -356,7 +356,8 @@ impl Host for ProcessHost {
         if self.standby.as_ref().map(|standby| &standby.lease) != lease.as_ref() {
             self.standby = None;
             // An earlier try may still use the folder. The next heartbeat repeats the lease.
-            let is_free = |it: &LeaseId| !self.shared.running.lock().contains_key(&it.file_name());
+            let is_free =
+                |it: &LeaseId| !self.shared.running.lock().contains_key(&own_name(it).file_name());
             self.standby = lease.filter(is_free).map(|it| Standby::start(self.shared.clone(), it));
         }
     }

@@ -120,13 +120,11 @@ class LightningHooks:
     def on_train_batch_end(self, trainer: Any, *_: Any) -> None:
         # A checkpoint has no accumulated gradients.
         if trainer.global_step != self._step and self._notices.must_save(trainer.global_step):
-            trainer.save_checkpoint(_path(trainer, _saver_within_epochs(trainer)))
+            path = _path(trainer, _saver_within_epochs(trainer))
+            trainer.save_checkpoint(path, weights_only=False)
             self._notices.end()
 
     def on_train_end(self, *_: Any) -> None:
-        self._notices.stop_expecting()
-
-    def on_exception(self, *_: Any) -> None:
         self._notices.stop_expecting()
 
 

@@ -90,16 +90,17 @@ pub(crate) fn run(shared: &Shared, lease: &LeaseId, task: &Task, control: &Contr
     exit
 }
 
-/// Fills the caches of this node for an attempt that runs on another one.
+/// Fills the caches of this node for an attempt that runs on another one. `own` names its folders.
 pub(super) fn fetch_ahead(
     shared: &Shared,
     lease: &LeaseId,
+    own: &LeaseId,
     task: &Task,
     control: &Control,
     pin: Pin<'_>,
 ) -> Result<(), SetupError> {
-    let folder = &shared.attempt_folder(lease);
-    let attempt = Attempt::new(shared, lease, task, control, folder)?;
+    let folder = &shared.attempt_folder(own);
+    let attempt = Attempt::new(shared, own, task, control, folder)?;
     let home = &attempt.make_home(None)?;
     let user = attempt.user.as_ref();
     let secrets = &Variables::new();

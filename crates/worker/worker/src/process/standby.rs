@@ -31,10 +31,11 @@ impl Standby {
                 .map_or_else(|it| it.reason, |()| "ready".to_owned());
             let task_id = &lease.task_id;
             info!(shared.logger, "standby ended"; "task_id" => task_id, "outcome" => outcome);
+            let own = own_name(&lease);
             // What can't be deleted now is deleted like the folder of an ended attempt.
-            let _ = folders::remove(&shared.attempt_folder(&lease));
-            Home::remove(&shared.home(&lease));
-            shared.running.lock().remove(&lease.file_name());
+            let _ = folders::remove(&shared.attempt_folder(&own));
+            Home::remove(&shared.home(&own));
+            shared.running.lock().remove(&own.file_name());
         };
         // Without the thread, the next attempt fetches all by itself.
         let _ = std::thread::Builder::new().name("standby".to_owned()).spawn(run);
@@ -46,6 +47,11 @@ impl Drop for Standby {
     fn drop(&mut self) {
         self.control.stop(StopSignal::Kill);
     }
+}
+
+/// Names its folders. Those of the attempt itself may be on a disk that both nodes share.
+pub(crate) fn own_name(lease: &LeaseId) -> LeaseId {
+    LeaseId { task_id: format!("{}/standby", lease.task_id), epoch: lease.epoch }
 }
 
 fn fetch(shared: &Shared, lease: &LeaseId, control: &Control) -> Result<(), SetupError> {
@@ -62,6 +68,9 @@ fn fetch(shared: &Shared, lease: &LeaseId, control: &Control) -> Result<(), Setu
         let pin = pins.iter().find(|pin| pin.key == key);
         pin.map(|it| it.value.clone()).ok_or_else(|| failed("the job lacks a pin for this node"))
     };
-    shared.running.lock().insert(lease.file_name(), shared.cache(group_of(&task.principal)));
-    attempt::fetch_ahead(shared, lease, &task, control, &pin)
+    shared
+        .running
+        .lock()
+        .insert(own_name(lease).file_name(), shared.cache(group_of(&task.principal)));
+    attempt::fetch_ahead(shared, lease, &own_name(lease), &task, control, &pin)
 }
