@@ -62,6 +62,8 @@ pub(crate) struct Member<'a> {
     pause: Duration,
     /// When its program ended. From then on, a restart waits for its steps.
     ended_ms: Option<u64>,
+    /// The serial of the open order, and when this member learned of it. All wait for its answers.
+    ordered: Option<(u64, u64)>,
     /// Before this time, it looks at the folder only for an answer, or at the program's end.
     next_look_ms: u64,
     /// When it scans the folder even without an announced change.
@@ -110,6 +112,7 @@ impl<'a> Member<'a> {
             lost_ranks: BTreeSet::new(),
             pause: POLL,
             ended_ms: None,
+            ordered: None,
             next_look_ms: 0,
             rescan_ms: 0,
             last_error: String::new(),
@@ -289,6 +292,7 @@ impl<'a> Member<'a> {
         }
         let began_ms = boottime_ms();
         self.exchange()?;
+        self.note_order();
         // The coordinator of a large folder must leave processor time to the program.
         self.pause = self.pause.max(Duration::from_millis(boottime_ms() - began_ms));
         // An order must follow a look at once, or the program overwrites its files too early.
@@ -300,6 +304,15 @@ impl<'a> Member<'a> {
         self.last_error.clear();
         self.note_progress();
         Ok(self.obey()?)
+    }
+
+    fn note_order(&mut self) {
+        let serial = self.plan.as_ref().and_then(|plan| plan.order.as_ref()).map(|it| it.serial);
+        let known = self.ordered.filter(|(known, _)| Some(*known) == serial);
+        self.ordered = known.or_else(|| Some((serial?, boottime_ms())));
+        if let Some((_, ordered_ms)) = self.ordered {
+            self.pause = self.pause.min(pause_since(ordered_ms));
+        }
     }
 
     fn note_progress(&self) {
