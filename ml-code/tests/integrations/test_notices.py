@@ -55,7 +55,7 @@ def steps_with_a_notice(machines, folder, framework, *flags):
     grid.run("torchrun", "--detach", *flags, shutil.copy(SCRIPT, folder / "code"), framework, gate)
 
     def steps():
-        log = grid.run("logs", "job", "--rank=1", check=False).stdout
+        log = grid.run("logs", "job", "--rank=1", "--no-follow", check=False).stdout
         return list(map(int, re.findall(r"step (\d+)\n", log)))
 
     wait_until(
