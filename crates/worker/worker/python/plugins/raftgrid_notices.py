@@ -139,9 +139,13 @@ def _saver_within_epochs(trainer: Any) -> Any:
 
 
 def _path(trainer: Any, saver: Any) -> str:
+    """Returns the name that the script looks for, but never that of its best model."""
     if saver.save_last is True:
         last = saver.format_checkpoint_name({}, saver.CHECKPOINT_NAME_LAST)
         return str(saver.last_model_path or last)
+    if saver.monitor is None:
+        place = {"epoch": trainer.current_epoch, "step": trainer.global_step}
+        return str(saver.format_checkpoint_name({**trainer.callback_metrics, **place}))
     name = f"epoch={trainer.current_epoch}-step={trainer.global_step}{saver.FILE_EXTENSION}"
     return os.path.join(saver.dirpath, name)
 
