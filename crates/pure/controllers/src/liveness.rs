@@ -47,7 +47,7 @@ struct Contact {
     last: Option<Millis>,
     /// The heartbeat interval that the leader asked for.
     interval: Millis,
-    /// It gets only the heartbeats of the shortest interval, and waits longer after late ones.
+    /// Extends the timeout after late heartbeats. It ignores the long intervals of an idle node.
     detector: FailureDetector,
     /// When the node got a task during a long interval. It then owes a heartbeat at once.
     assigned: Option<Millis>,

@@ -66,7 +66,7 @@ pub struct HeartbeatAnswer {
     pub aborting: Vec<(String, u64)>,
     /// The nodes that the worker must probe.
     pub neighbors: Vec<Neighbor>,
-    /// The attempt on another node whose code, packages and data the worker must fetch.
+    /// An attempt on another node. The worker must fetch its code, packages and data.
     pub standby_for: Option<(String, u64)>,
     /// How often the worker may ask for a new leader while a heartbeat is late.
     pub leader_check_ms: u32,

@@ -85,7 +85,7 @@ impl Gangs {
     }
 }
 
-/// Stops the whole gang of a member whose worker leaves. Its ranks can only save together.
+/// Stops a whole gang when one of its workers leaves, because the ranks can only save together.
 fn pass_on_notice(view: &View, heartbeat: &Heartbeat, outbox: &mut Outbox) {
     let node_id = &heartbeat.node_id;
     for (task_id, epoch) in &heartbeat.returning {

@@ -31,7 +31,7 @@ impl Standbys {
         };
     }
 
-    /// By its first checkpoint, a gang has decided its packages, and needs the links for no start.
+    /// It waits for a checkpoint. By then, the gang has chosen and downloaded its own packages.
     pub(super) fn on_checkpoints(&mut self, view: &View, row: &CheckpointsRow) {
         if view.cluster_version >= RESTART_COSTS && row.progress_epoch == row.get_attempt().epoch {
             self.saved.extend(view.job_by_id(&row.get_status().owner).map(|(job, _)| job));

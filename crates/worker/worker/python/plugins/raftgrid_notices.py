@@ -92,7 +92,6 @@ def for_transformers() -> type:
             if self._notices.must_save(state.global_step):
                 self._is_ending = True
                 control.should_save = True
-                control.should_evaluate = False
 
         def on_save(self, *_: Any, **__: Any) -> None:
             if self._is_ending:
