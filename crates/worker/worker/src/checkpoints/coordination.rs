@@ -28,8 +28,8 @@ pub(super) struct Coordination<'a> {
     /// The warning that the cluster has.
     warning: Option<String>,
     has_refused: bool,
-    /// The serial of the newest order, and when it was made.
-    ordered: (u64, u64),
+    /// When the newest order was made.
+    ordered_ms: u64,
     /// The longest pause of the program since the last checkpoint.
     pause_ms: u64,
 }
@@ -45,7 +45,7 @@ impl<'a> Coordination<'a> {
             notes: BTreeSet::new(),
             warning: None,
             has_refused: false,
-            ordered: (0, 0),
+            ordered_ms: boottime_ms(),
             pause_ms: 0,
         }
     }
@@ -70,11 +70,11 @@ impl<'a> Coordination<'a> {
             self.act(action);
         }
         let plan = self.coordinator.plan();
-        let serial = plan.and_then(|plan| plan.order.as_ref()).map(|order| order.serial);
-        if let Some(serial) = serial.filter(|serial| *serial != self.ordered.0) {
-            self.ordered = (serial, boottime_ms());
-        }
         mailbox.send_plan(plan).map(|()| plan)
+    }
+
+    pub(super) fn note_order(&mut self, ordered_ms: u64) {
+        self.ordered_ms = ordered_ms;
     }
 
     fn act(&mut self, action: Action) {
@@ -120,7 +120,7 @@ impl<'a> Coordination<'a> {
             has_new_checkpoint,
             is_final,
             tree_bytes: tree.total_bytes(),
-            age_ms: boottime_ms() - self.ordered.1,
+            age_ms: boottime_ms() - self.ordered_ms,
             pause_ms: self.pause_ms,
             ..SnapshotCommit::default()
         };

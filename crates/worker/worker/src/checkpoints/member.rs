@@ -312,6 +312,7 @@ impl<'a> Member<'a> {
         self.ordered = known.or_else(|| Some((serial?, boottime_ms())));
         if let Some((_, ordered_ms)) = self.ordered {
             self.pause = self.pause.min(pause_since(ordered_ms));
+            self.coordination.iter_mut().for_each(|it| it.note_order(ordered_ms));
         }
     }
 

@@ -396,7 +396,7 @@ impl<'a> Attempt<'a> {
         let child = self.control.start(command)?;
         reach(Point::ProcessStarted);
         let memory_limit = Some(limits.memory_bytes).filter(|bytes| *bytes > 0 && cgroup.is_none());
-        let watch = || HangWatch::new(&staged.context, &self.log, staged.rank_files.as_ref());
+        let watch = || HangWatch::new(staged, &self.log);
         let ended =
             Supervisor { memory_limit, meter: Some(&staged.context.meter), ..self.supervisor() }
                 .wait(child, self.task.has_gang_place().then(watch));

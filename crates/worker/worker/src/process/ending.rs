@@ -44,7 +44,7 @@ impl Ending<'_> {
             (true, false) => ProgramEnd::Stopped,
             (true, true) => ProgramEnd::Finished,
         };
-        if end != ProgramEnd::Finished && !self.stays_at_site() {
+        if end != ProgramEnd::Finished && !self.staged.stays_at_site {
             self.store_recordings();
         }
         let stored = self.store_outputs(end);
@@ -119,7 +119,7 @@ impl Ending<'_> {
     /// Returns the folder of this worker that has some of the files, or "".
     fn keep_undeclared(&self, declared: &[String], is_final: bool) -> Result<String, SetupError> {
         let mut written = self.written(declared);
-        if !written.is_empty() && !self.stays_at_site() && self.control.has_lease() {
+        if !written.is_empty() && !self.staged.stays_at_site && self.control.has_lease() {
             let budget =
                 if is_final { UNDECLARED_BYTES_MAX } else { UNDECLARED_AFTER_FAILURE_BYTES_MAX };
             written = undeclared::store(&self.outputs(), written, budget);
@@ -137,10 +137,6 @@ impl Ending<'_> {
         self.log.append(format!("\nraftgrid: {line}\n").as_bytes());
         kept.map(|folder| folder.display().to_string())
             .map_err(|_| SetupError::new(raftgrid_proto::exit_code::DATA, line))
-    }
-
-    fn stays_at_site(&self) -> bool {
-        self.shared.config.is_at_site() || self.staged.is_private
     }
 
     fn written(&self, declared: &[String]) -> Vec<Written> {

@@ -11,6 +11,7 @@ use rustix::process::Pid;
 use super::activity::{ActivityTracker, Sample};
 use super::members;
 use super::rank_files::{Rank, RankFiles};
+use super::stage::Staged;
 use crate::files::logs::AttemptLog;
 use crate::limits::{BUSY_PERCENT, DUMP_IDLE_MS, DUMP_INTERVAL_MS, PIPE_POLL_MS};
 use crate::table::TaskContext;
@@ -23,6 +24,7 @@ pub(super) struct HangWatch<'a> {
     log: &'a AttemptLog,
     /// `None` if its program isn't Python.
     files: Option<&'a RankFiles>,
+    stores_recordings: bool,
     tracker: ActivityTracker,
     sampled_ms: u64,
     /// The processor time of each rank at the last look, if it has asked for their stacks.
@@ -35,17 +37,14 @@ pub(super) struct HangWatch<'a> {
 }
 
 impl<'a> HangWatch<'a> {
-    pub(super) fn new(
-        context: &'a TaskContext,
-        log: &'a AttemptLog,
-        files: Option<&'a RankFiles>,
-    ) -> Self {
+    pub(super) fn new(staged: &'a Staged, log: &'a AttemptLog) -> Self {
         let tracker = ActivityTracker::default();
         let sampled_ms = boottime_ms();
         Self {
-            context,
+            context: &staged.context,
             log,
-            files,
+            files: staged.rank_files.as_ref(),
+            stores_recordings: !staged.stays_at_site,
             tracker,
             sampled_ms,
             dumping: None,
@@ -73,7 +72,7 @@ impl<'a> HangWatch<'a> {
             ranks.iter().for_each(Rank::ask_for_stack);
             ranks.iter().map(|rank| (rank.pid, members::cpu_ms(&[rank.pid]))).collect()
         });
-        if self.dumping.is_some() {
+        if self.dumping.is_some() && self.stores_recordings {
             self.ask_recorders(&ranks);
         }
         *self.context.progress.activity.lock() = Some(self.activity());

@@ -62,8 +62,8 @@ pub(crate) struct Staged {
     pub(crate) context: Arc<TaskContext>,
     /// Whether the program needs the packages of the worker's Python.
     pub(crate) is_python: bool,
-    /// Whether it is a trainer of a private job.
-    pub(crate) is_private: bool,
+    /// Whether its files must stay here: the worker is at a site, or the job is private.
+    pub(crate) stays_at_site: bool,
     /// The cache keeps them while this exists.
     pub(crate) inputs: Vec<Arc<Input>>,
     pub(crate) input_links: WorkingLinks,
@@ -163,7 +163,8 @@ impl<'a> Stage<'a> {
             stdin,
             context,
             is_python: plan.python().is_some() && container.is_none(),
-            is_private: job.is_some_and(|job| job.get_spec().get_train().private),
+            stays_at_site: shared.config.is_at_site()
+                || job.is_some_and(|job| job.get_spec().get_train().private),
             inputs,
             input_links,
             container,
