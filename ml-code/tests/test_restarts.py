@@ -12,6 +12,7 @@ from conftest import hide_environment
 from dev_cluster import wait_until
 from machines import Machines, require_mounts
 from test_checkpoint_folder import Puppets
+from test_packages import wheel
 
 pytestmark = pytest.mark.processes
 
@@ -156,7 +157,7 @@ def test_ranks_that_wait_for_a_busy_one_do_not_hang(job):
 
 
 @pytest.mark.campaign
-def test_an_idle_machine_has_the_data_of_a_gang_in_advance(lab, tmp_path):
+def test_an_idle_machine_has_the_data_and_packages_of_a_gang_in_advance(lab, tmp_path):
     machines = lab.found("a", "b", "c")
     first = machines[0]
     (first.home / "text").mkdir()
@@ -164,9 +165,12 @@ def test_an_idle_machine_has_the_data_of_a_gang_in_advance(lab, tmp_path):
     first.run("artifact", "push", "text", "text")
     (first.home / "code").mkdir()
     (first.home / "code/train.py").write_text(SAVES_ONCE)
+    (first.home / "code/greeter-1-py3-none-any.whl").write_bytes(wheel("greeter-1"))
+    (first.home / "code/requirements.txt").write_text("--no-index\n--find-links .\ngreeter\n")
     job = ["--detach", "--nnodes=2", "--checkpoints=out", "--checkpoint-marker=DONE"]
     first.run("torchrun", *job, "--input=text=text", "code/train.py")
-    wait_until(lambda: all(list(it.folder.rglob("inputs/**/rows-of-the-gang")) for it in machines))
+    needs = ["inputs/**/rows-of-the-gang", "site-packages/greeter"]
+    wait_until(lambda: all(list(it.folder.rglob(need)) for it in machines for need in needs))
     assert [task["attempt"] for task in first.json("job", "describe", "train")["tasks"]] == [1, 1]
 
     busy = {task["node"] for task in first.json("job", "describe", "train")["tasks"]}

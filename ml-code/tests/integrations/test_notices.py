@@ -68,14 +68,16 @@ def steps_with_a_notice(machines, folder, framework, *flags):
 
 @pytest.mark.parametrize("framework", ["trainer", "lightning"])
 def test_no_step_is_repeated_after_a_notice(machines, tmp_path, framework):
-    within_epochs = "--set=task.env.SAVE_WITHIN_EPOCHS=1"
-    gate, steps = steps_with_a_notice(machines, tmp_path, framework, within_epochs)
+    settings = [f"--set=task.env.{it}" for it in ("SAVE_WITHIN_EPOCHS=1", "EVALUATION_STEPS=13")]
+    gate, steps = steps_with_a_notice(machines, tmp_path, framework, *settings)
     wait_until(lambda: len(list(tmp_path.glob("[abc]/worker/homes/*/.raftgrid/notice"))) == 2)
     gate.unlink()
     machines.grid.run("job", "wait", "job")
     assert steps()[:20] == list(range(20))
     (restart,) = machines.grid.json("job", "describe", "job")["goodput"]["restarts"]
     assert "is leaving" in restart["cause"] and restart["ms"]["repeating"] == 0
+    log = machines.grid.run("logs", "job", "--rank=1", "--no-follow").stdout
+    assert log.count("evaluated after 13") == (framework == "trainer")
 
 
 def test_lightning_starts_its_own_processes_in_a_plain_gang(machines, tmp_path):

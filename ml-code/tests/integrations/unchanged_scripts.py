@@ -64,15 +64,20 @@ def trainer():
         def on_step_begin(self, args, state, control, **_):
             before_step(state.global_step)
 
+        def on_evaluate(self, args, state, control, **_):
+            print("evaluated after", state.global_step, flush=True)
+
     torch.manual_seed(0)
     tokens = torch.randint(0, 8, (256, 1)) + torch.arange(16)
     rows = [{"input_ids": row, "labels": row} for row in tokens]
     sizes = {"vocab_size": 32, "n_positions": 16, "n_embd": 16, "n_layer": 1, "n_head": 2}
     model = GPT2LMHeadModel(GPT2Config(**sizes, bos_token_id=0, eos_token_id=0)).to(DTYPE)
     saves = {"save_steps": 5, "save_total_limit": 1}
+    if steps := os.environ.get("EVALUATION_STEPS"):
+        saves |= {"eval_strategy": "steps", "eval_steps": int(steps)}
     quietly = {"use_cpu": True, "ddp_backend": "gloo", "disable_tqdm": True, "report_to": []}
     args = TrainingArguments("out", max_steps=STEPS, learning_rate=1e-2, **saves, **quietly)
-    made = Trainer(model, args, train_dataset=rows, callbacks=[Gate()])
+    made = Trainer(model, args, train_dataset=rows, eval_dataset=rows[:16], callbacks=[Gate()])
     torch.manual_seed(1 + int(os.environ["RANK"]))
     made.train(resume_from_checkpoint=CHECKPOINT)
     finish(model.parameters())
