@@ -1,7 +1,8 @@
 //! Finds the members of gangs whose machines are lost, long before their leases end.
 //!
-//! The members form a ring, and each probes its two neighbors. A machine is lost if a neighbor
-//! finds it silent, and the leader does too. An outage of the replicas can't cause that verdict.
+//! The members form a ring, and each probes its two neighbors. A gang on one machine is probed by
+//! its standby. A machine is lost if such a witness finds it silent, and the leader does too. An
+//! outage of the replicas can't cause that verdict.
 //!
 //! A wrong verdict costs a restart, because epochs fence the old attempt. But its processes may run
 //! until their worker notices that. So only gangs with a checkpoint folder of their own on each
@@ -13,6 +14,7 @@ use raftgrid_base::FailureDetector;
 use raftgrid_proto::limits::{NEIGHBORS_MAX, SILENCE_MS_MIN};
 use raftgrid_proto::v1::{Neighbor, TaskRow};
 
+use super::standbys::Standbys;
 use super::{is_stopping, open_members};
 use crate::config::Config;
 use crate::limits::{GANG_HEARTBEAT_MS_MIN, GANG_HEARTBEATS};
@@ -47,6 +49,9 @@ impl Losses {
     pub(super) fn hear(&mut self, context: &StepContext<'_>, heartbeat: &Heartbeat) {
         let node_id = &heartbeat.node_id;
         self.verdicts.remove(node_id);
+        if !heartbeat.silent_nodes.is_empty() {
+            self.verdicts.insert(node_id.clone(), (heartbeat.silent_nodes.clone(), context.now));
+        }
         if watched_members(context.view, node_id).next().is_none() {
             self.nodes.remove(node_id);
             return;
@@ -58,21 +63,21 @@ impl Losses {
         });
         watched.detector.hear(context.now, 0);
         watched.probe_port = heartbeat.probe_port;
-        if !heartbeat.silent_nodes.is_empty() {
-            self.verdicts.insert(node_id.clone(), (heartbeat.silent_nodes.clone(), context.now));
-        }
     }
 
     pub(super) fn instruct(
         &self,
         context: &StepContext<'_>,
+        standbys: &Standbys,
         node_id: &str,
         answer: &mut HeartbeatAnswer,
     ) {
         let view = context.view;
-        let mut neighbors = BTreeSet::new();
-        for member in watched_members(view, node_id) {
-            neighbors.extend(neighbors_of(view, member).map(node_of));
+        let mut neighbors = BTreeSet::from_iter(probed_by(view, standbys, node_id).map(node_of));
+        // A worker opens its port only if it has a neighbor.
+        let alone = watched_members(view, node_id).filter(|it| is_on_one_machine(view, it));
+        neighbors.extend(alone.map(|it| it.standby_node_id.as_str()).filter(|it| !it.is_empty()));
+        if !neighbors.is_empty() {
             let interval_ms = u32::try_from(interval_ms(context.config)).unwrap_or(u32::MAX);
             answer.next_heartbeat_ms = answer.next_heartbeat_ms.min(interval_ms);
         }
@@ -88,7 +93,11 @@ impl Losses {
     }
 
     /// Also returns when the leader itself will find the next accused node silent.
-    pub(super) fn find(&mut self, context: &StepContext<'_>) -> (Vec<Loss>, Option<Millis>) {
+    pub(super) fn find(
+        &mut self,
+        context: &StepContext<'_>,
+        standbys: &Standbys,
+    ) -> (Vec<Loss>, Option<Millis>) {
         let view = context.view;
         let valid_ms = silence_ms_min(context.config);
         self.verdicts.retain(|_, (_, at)| context.now < *at + valid_ms);
@@ -97,17 +106,17 @@ impl Losses {
         let mut losses = Vec::new();
         let mut wake = None;
         for (witness, (silent, _)) in &self.verdicts {
-            let neighbors = watched_members(view, witness).flat_map(|it| neighbors_of(view, it));
+            let neighbors = probed_by(view, standbys, witness);
             for member in neighbors.filter(|it| silent.iter().any(|node| node == node_of(it))) {
-                let node_id = node_of(member).to_owned();
-                let silent_at = self.nodes.get(&node_id).and_then(|it| it.detector.silent_at());
+                let node_id = node_of(member);
+                let silent_at = self.nodes.get(node_id).and_then(|it| it.detector.silent_at());
                 let silent_at = silent_at.unwrap_or(first_at);
                 if context.now < silent_at {
                     wake = wake.into_iter().chain([silent_at]).min();
                 } else if is_restart_useful(view, member) {
                     let reason =
                         format!("node {node_id} answers neither the leader nor node {witness}");
-                    losses.push(Loss { task: member.sequence, node_id, reason });
+                    losses.extend(losses_with(view, member, &reason));
                 }
             }
         }
@@ -117,6 +126,15 @@ impl Losses {
     pub(super) fn forget(&mut self, node_id: &str) {
         self.nodes.remove(node_id);
     }
+}
+
+/// Returns one for each member of this one's gang on its machine.
+fn losses_with(view: &View, member: &TaskRow, reason: &str) -> Vec<Loss> {
+    let node_id = node_of(member);
+    let all = open_members(view, member.job_sequence).into_iter();
+    all.filter(|it| node_of(it) == node_id)
+        .map(|it| Loss { task: it.sequence, node_id: node_id.into(), reason: reason.into() })
+        .collect()
 }
 
 /// Without another place for the member, the gang may as well wait for its machine to return.
@@ -149,7 +167,23 @@ fn watched_members<'a>(
 pub(super) fn is_watched(member: &TaskRow) -> bool {
     let task = member.get_task();
     let folder = task.get_spec().checkpoints.as_ref();
-    task.get_gang_place().world_size > 1 && folder.is_some_and(|it| !it.path.starts_with('/'))
+    let has_witness = task.get_gang_place().world_size > 1 || !member.standby_node_id.is_empty();
+    has_witness && folder.is_some_and(|it| !it.path.starts_with('/'))
+}
+
+/// Returns the members whose machines a node probes.
+fn probed_by<'a>(
+    view: &'a View,
+    standbys: &Standbys,
+    node_id: &str,
+) -> impl Iterator<Item = &'a TaskRow> + use<'a> {
+    let of_standby = standbys.member_for(view, node_id);
+    let alone = of_standby.filter(|it| is_watched(it) && is_on_one_machine(view, it));
+    watched_members(view, node_id).flat_map(|it| neighbors_of(view, it)).chain(alone)
+}
+
+fn is_on_one_machine(view: &View, member: &TaskRow) -> bool {
+    neighbors_of(view, member).next().is_none()
 }
 
 /// Returns the next members on other nodes, in both directions of the ring.

@@ -64,8 +64,9 @@ impl Gangs {
         node_id: &str,
         answer: &mut HeartbeatAnswer,
     ) {
-        self.losses.instruct(context, node_id, answer);
-        answer.standby_for = self.standbys.attempt_for(context.view, node_id);
+        self.losses.instruct(context, &self.standbys, node_id, answer);
+        let member = self.standbys.member_for(context.view, node_id);
+        answer.standby_for = member.map(|row| (row.get_task().task_id.clone(), row.open_epoch));
         let is_hopeless = |(task_id, _): &&(String, u64)| {
             context.view.task_by_id(task_id).is_some_and(|(_, row)| is_broken(context.view, row))
         };
@@ -80,7 +81,7 @@ impl Gangs {
         outbox: &mut Outbox,
     ) -> (Vec<Loss>, Option<Millis>) {
         self.standbys.step(context, liveness, outbox);
-        let (losses, wake) = self.losses.find(context);
+        let (losses, wake) = self.losses.find(context, &self.standbys);
         (losses, wake.into_iter().chain(self.hangs.step(context, outbox)).min())
     }
 }

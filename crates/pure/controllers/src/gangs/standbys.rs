@@ -38,11 +38,11 @@ impl Standbys {
         }
     }
 
-    /// Returns `None` while the node has work of its own.
-    pub(super) fn attempt_for(&self, view: &View, node_id: &str) -> Option<(String, u64)> {
+    /// Returns the first member of the node's gang, or `None` while the node has work of its own.
+    pub(super) fn member_for<'a>(&self, view: &'a View, node_id: &str) -> Option<&'a TaskRow> {
         view.nodes.get(node_id).filter(|node| node.open_tasks == 0)?;
         let (task, _) = self.nodes.iter().find(|(_, standby)| *standby == node_id)?;
-        view.tasks.get(task).map(|row| (row.get_task().task_id.clone(), row.open_epoch))
+        view.tasks.get(task)
     }
 
     pub(super) fn step(

@@ -111,6 +111,30 @@ fn only_a_neighbor_can_accuse_a_machine() {
 }
 
 #[test]
+fn the_standby_is_the_witness_of_a_gang_on_one_machine() {
+    for world_size in [1, 2] {
+        let mut world = World::settled();
+        ["a", "c"].into_iter().for_each(|node_id| world.live_node(node_id));
+        world.job(&job());
+        for rank in 0..world_size {
+            let mut row = member(rank, "out");
+            row.mut_task().assigned_node_id = "a".into();
+            row.mut_task().mut_gang_place().world_size = world_size;
+            row.standby_node_id = if rank == 0 { "c".into() } else { String::new() };
+            world.task(row);
+        }
+        assert_eq!(world.heartbeat(of_rank(0)).neighbors.len(), 1, "so that it opens its port");
+        let HeartbeatAnswer { neighbors, .. } = world.heartbeat(heartbeat("c"));
+        assert!(matches!(&neighbors[..], [it] if it.node_id == "a" && it.probe_port == 7));
+        let accusation = || Heartbeat { silent_nodes: vec!["a".into()], ..heartbeat("c") };
+        assert_eq!(repeat(&mut world, 500, &[accusation(), of_rank(0)]), []);
+        let commands = repeat(&mut world, 1_500, &[accusation()]);
+        let expiries = commands.iter().filter(|kind| matches!(kind, Kind::expire_lease(_)));
+        assert_eq!(expiries.count(), world_size as usize, "{commands:?}");
+    }
+}
+
+#[test]
 fn the_survivors_of_a_loss_get_no_grace_period_but_those_of_a_drain_do() {
     for (end, aborted) in [(AttemptEnd::ATTEMPT_LOST, 1), (AttemptEnd::ATTEMPT_GIVEN_BACK, 0)] {
         let mut world = world("out", None);
