@@ -15,7 +15,7 @@ use crate::limits::{
 };
 use crate::progress::FolderProgress;
 
-/// Sums over the processes of an attempt, since their starts.
+/// The numbers are sums over the processes of an attempt, since their starts.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sample {
     pub(super) log_bytes: u64,
@@ -27,8 +27,10 @@ pub(super) struct Sample {
     pub(super) resident_bytes: u64,
     pub(super) ranks: u64,
     pub(super) ranks_cpu_ms: u64,
+    pub(super) is_rank_runnable: bool,
     /// Of all other processes, such as data loaders and compilers.
     pub(super) helpers_cpu_ms: u64,
+    pub(super) is_helper_runnable: bool,
     /// Of the main threads of the ranks.
     pub(super) wakeups: u64,
 }
@@ -63,13 +65,17 @@ impl ActivityTracker {
         // A dump wakes the ranks, and they write it.
         let is_dumping = self.dumped_ms == Some(0) || self.recording_ms > 0;
         let own_change = |of: fn(&Sample) -> u64| if is_dumping { 0 } else { change(of) };
+        // On a crowded machine, a process that computes gets little time, but it always wants more.
+        let lasts = |of: fn(&Sample) -> bool| of(&sample) && of(&last);
         let is_work = is_progress
             || own_change(|it| it.written_bytes) >= WORK_WRITTEN_BYTES
             || own_change(|it| it.resident_bytes) >= WORK_RESIDENT_BYTES
             || change(|it| it.read_bytes) >= WORK_READ_BYTES
-            || 100 * change(|it| it.helpers_cpu_ms) > HELPERS_PERCENT * elapsed_ms;
+            || 100 * change(|it| it.helpers_cpu_ms) > HELPERS_PERCENT * elapsed_ms
+            || lasts(|it| it.is_helper_runnable);
         let is_alive = is_work
             || 100 * change(|it| it.ranks_cpu_ms) > busy_percent * elapsed_ms
+            || lasts(|it| it.is_rank_runnable)
             || own_change(|it| it.wakeups) > 0;
         self.pass(elapsed_ms);
         if is_alive {
@@ -206,6 +212,18 @@ mod tests {
             let mut program = Program::after_steps();
             assert_eq!((program.run(15 * MINUTE, work), program.times()), (0, (0, 0)));
         }
+    }
+
+    #[test]
+    fn a_process_that_waits_for_a_processor_counts_like_one_that_has_it() {
+        let times_with = |change| {
+            let mut program = Program::after_steps();
+            program.run(MINUTE, change);
+            program.times()
+        };
+        assert_eq!(times_with(|it| it.is_helper_runnable = true), (0, 0));
+        assert_eq!(times_with(|it| it.is_rank_runnable = true), (0, MINUTE));
+        assert_eq!(times_with(|it| it.is_helper_runnable ^= true), (MINUTE, MINUTE));
     }
 
     #[test]

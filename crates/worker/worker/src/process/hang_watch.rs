@@ -95,6 +95,8 @@ impl<'a> HangWatch<'a> {
         let counted = pids.iter().filter(|pid| !members::read(**pid, "comm").starts_with(MONITOR));
         let all = Vec::from_iter(counted.copied());
         let (of_ranks, helpers): (Vec<Pid>, Vec<Pid>) = all.iter().copied().partition(is_rank);
+        // Without a stack, the use of a processor must count as work.
+        let helpers = if ranks.is_empty() { &all } else { &helpers };
         Sample {
             log_bytes: self.log.total_bytes(),
             steps: ranks.iter().map(|rank| rank.steps).max().unwrap_or_default(),
@@ -104,8 +106,9 @@ impl<'a> HangWatch<'a> {
             resident_bytes: members::sum_of(&all, "status", "RssAnon:") << 10,
             ranks: ranks.len().max(1) as u64,
             ranks_cpu_ms: members::cpu_ms(&of_ranks),
-            // Without a stack, the use of a processor must count as work.
-            helpers_cpu_ms: members::cpu_ms(if ranks.is_empty() { &all } else { &helpers }),
+            is_rank_runnable: members::is_any_runnable(&of_ranks),
+            helpers_cpu_ms: members::cpu_ms(helpers),
+            is_helper_runnable: members::is_any_runnable(helpers),
             wakeups: members::sum_of(&of_ranks, "status", "voluntary_ctxt_switches:"),
         }
     }

@@ -86,6 +86,12 @@ pub(super) fn cpu_ms(pids: &[Pid]) -> u64 {
     pids.iter().map(ticks).sum::<u64>() * MS_PER_TICK
 }
 
+/// Returns whether the main thread of any of them runs, or waits for a processor.
+pub(super) fn is_any_runnable(pids: &[Pid]) -> bool {
+    let is_runnable = |stat: String| stat.rsplit_once(") ").is_some_and(|it| it.1.starts_with('R'));
+    pids.iter().map(|pid| read(*pid, "stat")).any(is_runnable)
+}
+
 /// Returns the sum of one field of /proc/PID/FILE. A process that hides it counts as 0.
 pub(super) fn sum_of(pids: &[Pid], file: &str, name: &str) -> u64 {
     pids.iter().filter_map(|pid| field(&read(*pid, file), name)).sum()
