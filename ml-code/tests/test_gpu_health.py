@@ -100,6 +100,10 @@ def test_a_driver_that_fails_or_hangs_makes_its_node_unhealthy(cluster, worker, 
     driver = FakeNvml(tmp_path / "driver", error=fake_nvml.VERSION_MISMATCH)
     worker(grid, "desk", **driver.variables)
     wait_until(lambda: "version mismatch" in grid.json("node", "describe", "desk")["problem"])
+    grid.run("task", "run", "-d", "--id", "waits", "--gpus", 1, "true")
+    wait_until(lambda: grid.json("task", "describe", "waits")["reasons"])
+    why = grid.run("task", "describe", "waits").stdout
+    assert "version mismatch" in why and "can ever" not in why, why
     driver.set(hangs=1)
     wait_until(lambda: "answer" in grid.json("node", "describe", "desk")["problem"])
     driver.set(card("GPU-a"))

@@ -18,6 +18,8 @@ use raftgrid_base::mutant;
 pub enum Unfit {
     /// The node is not HEALTHY.
     Status(NodeStatus),
+    /// The node is UNHEALTHY, because its own checks have found this.
+    Problem(String),
     /// The node is cordoned or drained.
     Eligibility(Eligibility),
     /// The node is bound to other groups than this one, which is the task's.
@@ -61,6 +63,7 @@ impl fmt::Display for Unfit {
             Self::Status(NodeStatus::HEALTHY) => f.write_str("healthy"),
             Self::Status(NodeStatus::UNHEALTHY) => f.write_str("unhealthy"),
             Self::Status(NodeStatus::UNKNOWN) => f.write_str("not heard from"),
+            Self::Problem(problem) => write!(f, "unhealthy: {problem}"),
             Self::Eligibility(Eligibility::ELIGIBLE) => f.write_str("eligible"),
             Self::Eligibility(Eligibility::CORDONED) => f.write_str("cordoned"),
             Self::Eligibility(Eligibility::DRAINING) => f.write_str("draining"),
@@ -102,6 +105,9 @@ pub fn is_unresponsive(row: &NodeRow) -> bool {
 pub fn eligible(task: &Task, node: &Node) -> Result<(), Unfit> {
     match node.status {
         NodeStatus::HEALTHY => {}
+        NodeStatus::UNHEALTHY if !node.problem.is_empty() => {
+            return Err(Unfit::Problem(node.problem.clone()));
+        }
         status @ (NodeStatus::UNHEALTHY | NodeStatus::UNKNOWN) => {
             return Err(Unfit::Status(status));
         }

@@ -54,7 +54,10 @@ impl Planner {
                 Some(_) => {}
             }
         }
-        answer.never = fit_when_empty < u64::from(min);
+        // Nobody knows the cards behind a broken driver.
+        let may_gain_gpus = shape.task.get_spec().get_resources().gpus > 0
+            && self.hosts.all().any(|(_, entry)| entry.node.has_broken_gpus);
+        answer.never = fit_when_empty < u64::from(min) && !may_gain_gpus;
         if let Some((job, min)) = gang {
             answer.gang = Some((min, u32::try_from(fit_now).unwrap_or(u32::MAX)));
             let (ready, busy) = self.gangs.counts(job);
