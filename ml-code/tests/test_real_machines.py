@@ -346,5 +346,5 @@ def test_a_worker_offers_the_gpus_that_it_was_given_when_their_driver_appears(
     worker(grid, "desk", "--memory", "1GiB", **variables)
     driver.set(card("GPU-a"), card("GPU-b", "Small", 2048), card("GPU-c"))
     task = ["--gpus", 1, "--require", "gpu_memory_bytes>=40GiB", "printenv", "CUDA_VISIBLE_DEVICES"]
-    assert grid.run("task", "run", *task).stdout == "GPU-c\n"
+    assert grid.run("task", "run", *task).stdout == "2\n"
     assert grid.json("node", "describe", "desk")["memory_bytes"] == 1 << 30

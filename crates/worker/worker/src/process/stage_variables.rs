@@ -86,10 +86,11 @@ impl Stage<'_> {
             return;
         }
         // Some libraries fail on UUIDs. But podman numbers the cards of a container from 0.
-        let has_numbers = container.is_none_or(|it| it.engine != Engine::Podman)
-            && !self.shared.table.gpus.health.lock().has_lost_card;
-        let number =
-            |id: &String| Some(config.gpus.iter().find(|it| it.id == *id)?.index.to_string());
+        let health = self.shared.table.gpus.health.lock().clone();
+        let has_numbers =
+            container.is_none_or(|it| it.engine != Engine::Podman) && !health.has_lost_card;
+        let known = || config.gpus.iter().chain(&health.gpus);
+        let number = |id: &String| Some(known().find(|it| it.id == *id)?.index.to_string());
         let numbers = ids.iter().map(number).collect::<Option<Vec<_>>>().filter(|_| has_numbers);
         let list = numbers.unwrap_or_else(|| ids.to_vec()).join(",");
         variables.insert("CUDA_VISIBLE_DEVICES".to_owned(), list);
