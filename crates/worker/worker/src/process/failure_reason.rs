@@ -134,7 +134,7 @@ impl ReasonParser {
             self.summary.push(line);
         } else if line.contains(WATCHDOG) && !self.in_frames {
             self.raise(one_line(line), rank);
-        } else if self.in_frames || !line.contains(LAUNCHER_LOG) {
+        } else if self.in_frames || !is_routine(line) {
             self.read(line, rank);
         }
     }
@@ -221,6 +221,12 @@ fn explains(error: &str, line: &str) -> bool {
 /// Whether the line is a bar of tqdm. It draws itself once more after an exception.
 fn is_progress(line: &str) -> bool {
     ["%|", "% |", "it/s]", "s/it]"].iter().any(|part| line.contains(part))
+}
+
+/// Whether it is from torchrun's log, or a warning of PyTorch's C++, such as `[W109 20:11:09 …`.
+fn is_routine(line: &str) -> bool {
+    let is_date = |rest: &str| rest.starts_with(|first: char| first.is_ascii_digit());
+    line.contains(LAUNCHER_LOG) || line.strip_prefix("[W").is_some_and(is_date)
 }
 
 /// Splits off `[rank0]: `, which PyTorch puts before each line of a traceback.
@@ -406,6 +412,7 @@ mod tests {
             format!("[rank3]:[E105 ProcessGroupNCCL.cpp:688] {WATCHDOG}: WorkNCCL\nabort\n");
         let cases = [
             (of_node("", 3, -9), "rank 3 on node a, GPU y: killed by SIGKILL", false),
+            (of_node("[W109 socket.cpp] x\n", 2, 3), "rank 2 on node a, GPU x: exit code 3", false),
             (of_node(&peer, 3, 3), "rank 3 on node a, GPU y: exit code 3", false),
             (of_node("", 2, 3), "rank 2 on node a, GPU x: exit code 3", false),
             (of_node("no data\n", 2, 1), "rank 2 on node a, GPU x: no data", false),

@@ -163,8 +163,7 @@ impl<'a> Stage<'a> {
             stdin,
             context,
             is_python: plan.python().is_some() && container.is_none(),
-            stays_at_site: shared.config.is_at_site()
-                || job.is_some_and(|job| job.get_spec().get_train().private),
+            stays_at_site: self.stays_at_site(job.as_ref()),
             inputs,
             input_links,
             container,
@@ -189,6 +188,10 @@ impl<'a> Stage<'a> {
         }
         self.container(&plan, &[], pin, run)?;
         task_inputs::fetch(shared, lease, task, &resolved, &folder.join(INPUTS_FOLDER)).map(drop)
+    }
+
+    fn stays_at_site(&self, job: Option<&Job>) -> bool {
+        self.shared.config.is_at_site() || job.is_some_and(|job| job.get_spec().get_train().private)
     }
 
     fn rank_files(&self, plan: &Workload) -> Result<Option<RankFiles>, SetupError> {
