@@ -196,6 +196,23 @@ fn missed_heartbeats_make_a_node_unknown_then_unhealthy() {
 }
 
 #[test]
+fn a_trainers_node_with_late_heartbeats_gets_more_time() {
+    for (late_ms, allowed_ms) in [(0, 1_000), (400, 250 + 4 * 400)] {
+        let mut world = World::settled();
+        world.live_node("node-0");
+        world.task(running(1, "node-0", 1_000));
+        for pause_ms in [250, 250, 250 + late_ms, 250] {
+            world.now += pause_ms;
+            world.heartbeat(heartbeat_with_leases("node-0", &[("task-1", 1_000)]));
+        }
+        let unknown_at = world.now + allowed_ms;
+        assert_eq!(statuses(&commands(&world.at(unknown_at - 1))), vec![]);
+        let unknown = vec![("node-0".to_owned(), NodeStatus::UNKNOWN)];
+        assert_eq!(statuses(&commands(&world.at(unknown_at))), unknown);
+    }
+}
+
+#[test]
 fn the_silence_of_an_earlier_process_does_not_count_for_a_new_one() {
     let mut world = World::settled();
     world.live_node("node-0");
