@@ -82,11 +82,12 @@ def long(args):
 
 
 def large(args):
-    head("checkpoint, MB", "next step after a power loss, s", "its transfer, s")
+    head("checkpoint, MB", "its transfer, s", "script starts, s", "next step, s")
     for script in (Script(), Script(megabytes=args.megabytes // 2, every=80)):
         runs = [recover(Raftgrid, "power", args, script, LARGE_RATE) for _ in range(args.runs)]
         transfer_s = 2 * script.megabytes * 8e6 / bits_per_second(LARGE_RATE)
-        row(2 * script.megabytes, summary([it.stepped_s for it in runs]), f"{transfer_s:.1f}")
+        times = [it.started_s for it in runs], [it.stepped_s for it in runs]
+        row(2 * script.megabytes, f"{transfer_s:.1f}", *map(summary, times))
 
 
 def calm(args):
