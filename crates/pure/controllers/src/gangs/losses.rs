@@ -128,7 +128,7 @@ impl Losses {
     }
 }
 
-/// Returns one for each member of this one's gang on its machine.
+/// Returns a loss for this member, and for each other member on the same machine.
 fn losses_with(view: &View, member: &TaskRow, reason: &str) -> Vec<Loss> {
     let node_id = node_of(member);
     let all = open_members(view, member.job_sequence).into_iter();
@@ -171,7 +171,7 @@ pub(super) fn is_watched(member: &TaskRow) -> bool {
     has_witness && folder.is_some_and(|it| !it.path.starts_with('/'))
 }
 
-/// Returns the members whose machines a node probes.
+/// Returns the members that this node probes. A standby probes only a gang on one machine.
 fn probed_by<'a>(
     view: &'a View,
     standbys: &Standbys,

@@ -54,7 +54,7 @@ impl Planner {
                 Some(_) => {}
             }
         }
-        // Nobody knows the cards behind a broken driver.
+        // A node with a broken driver lists no GPUs, but it may have enough after a repair.
         let may_gain_gpus = shape.task.get_spec().get_resources().gpus > 0
             && self.hosts.all().any(|(_, entry)| entry.node.has_broken_gpus);
         answer.never = fit_when_empty < u64::from(min) && !may_gain_gpus;
