@@ -189,6 +189,13 @@ pub fn could_run(task: &Task, node: &Node) -> Result<(), Unfit> {
     fits(task.get_spec().get_resources(), &empty)
 }
 
+/// Returns whether a repair of the node's GPU driver may let it run the task. Until then, the node
+/// lists no GPUs, and nobody knows how many it has.
+pub fn may_run_after_repair(task: &Task, node: &Node) -> bool {
+    let wants_gpus = task.get_spec().get_resources().gpus > 0;
+    wants_gpus && node.has_broken_gpus && supports_type(task, node).is_ok()
+}
+
 /// Returns how many tasks like this one fit on the node when it is empty.
 pub fn capacity_for(task: &Task, node: &Node) -> u64 {
     if could_run(task, node).is_err() {

@@ -38,11 +38,13 @@ impl Planner {
         let mut able = 0_usize;
         let mut fit_now = 0_u64;
         let mut fit_when_empty = 0_u64;
+        let mut may_run_after_repair = false;
         for (host, entry) in self.hosts.all() {
             count += 1;
             let node = &entry.node;
             of_type += usize::from(predicates::supports_type(&shape.task, node).is_ok());
             fit_when_empty += predicates::capacity_for(&shape.task, node);
+            may_run_after_repair |= predicates::may_run_after_repair(&shape.task, node);
             match self.rejection_reason(shape_id, shape, host, node, is_reachable) {
                 None => {
                     able += 1;
@@ -54,10 +56,7 @@ impl Planner {
                 Some(_) => {}
             }
         }
-        // A node with a broken driver lists no GPUs, but it may have enough after a repair.
-        let may_gain_gpus = shape.task.get_spec().get_resources().gpus > 0
-            && self.hosts.all().any(|(_, entry)| entry.node.has_broken_gpus);
-        answer.never = fit_when_empty < u64::from(min) && !may_gain_gpus;
+        answer.never = fit_when_empty < u64::from(min) && !may_run_after_repair;
         if let Some((job, min)) = gang {
             answer.gang = Some((min, u32::try_from(fit_now).unwrap_or(u32::MAX)));
             let (ready, busy) = self.gangs.counts(job);

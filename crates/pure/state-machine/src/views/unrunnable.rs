@@ -3,7 +3,7 @@
 use raftgrid_proto::v1::{NodeRow, Task};
 
 use crate::limits::EXPLAINED_NODES_MAX;
-use crate::predicates::{capacity_for, could_run};
+use crate::predicates::{capacity_for, could_run, may_run_after_repair};
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
 
@@ -19,6 +19,7 @@ pub fn why_unrunnable(
     read::each(rows, Table::Node, &[], &[], |row: NodeRow| {
         let node = row.get_node();
         match could_run(task, node) {
+            _ if may_run_after_repair(task, node) => room = members,
             Ok(()) => {
                 let count = capacity_for(task, node);
                 room = room.saturating_add(count);

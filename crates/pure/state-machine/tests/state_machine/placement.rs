@@ -415,6 +415,26 @@ fn tasks_that_no_node_could_ever_run_are_found() {
 }
 
 #[test]
+fn a_broken_driver_is_no_proof_that_a_task_can_never_run() {
+    let mut world = World::with_nodes();
+    let mut task = Task { task_type: "python".to_owned(), ..Task::default() };
+    task.mut_spec().mut_resources().gpus = 8;
+    let can_run = |world: &World, task: &Task| {
+        views::why_unrunnable(&world.rows, task, 1).expect("memory").is_none()
+    };
+    assert!(!can_run(&world, &task));
+
+    let mut register = RegisterNode { boot_nonce: 1, generation: 1, ..RegisterNode::default() };
+    register.mut_node().node_id = "broken".into();
+    register.mut_node().task_types.push(task.task_type.clone());
+    register.mut_node().has_broken_gpus = true;
+    world.ok(Kind::register_node(register));
+    assert!(can_run(&world, &task));
+    task.task_type = "unknown".to_owned();
+    assert!(!can_run(&world, &task), "no repair adds a type");
+}
+
+#[test]
 fn tasks_and_gangs_get_their_retries_back_after_a_day_but_not_forever() {
     for (retries, hours, starts) in [(0, 25, 1), (1, 1, 2), (1, 25, 5)] {
         let mut world = World::with_nodes();
