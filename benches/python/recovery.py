@@ -73,7 +73,7 @@ def table(args):
 
 def long(args):
     head("system", "minutes", "failures", "lost time, s")
-    for kind in (it for it in args.systems if it is not TunedTorchrun):
+    for kind in args.systems:
         with on_new_machines(kind, args, Script(every=40)) as system:
             lost_s, failures = long_run(system, args.minutes, args.seed)
             if kind is Raftgrid:
